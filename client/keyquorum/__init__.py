@@ -23,6 +23,7 @@ docs/guides/owner/client.md explains them.
 - ``parquet``: keys for encrypted Parquet files
 - ``sync``: the synchronous client
 - ``aio``: the asynchronous client
+- ``calls``: calls of Python functions on a worker, and the executor
 - ``_sync_methods``: the synchronous client's methods, generated from those of ``jobs``, ``data`` and ``admin``
 - ``_async_methods``: the same for the asynchronous client
 - ``inbox``: an operator's inbox, for programs
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from keyquorum.admin.status.workers import WorkerInfo
     from keyquorum.admin.transfers import OwnerRecord, TransferRecord
     from keyquorum.aio import AsyncClient
+    from keyquorum.calls.executor import JobExecutor
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.cluster.ledger.data_uses import DataUse, EpochUse
     from keyquorum.cluster.profile import Principal, Profile, load_profile
@@ -140,6 +142,7 @@ __all__ = [
     "HeldRevocations",
     "Job",
     "JobEvent",
+    "JobExecutor",
     "JobFailedError",
     "JobFunction",
     "KeyHealth",
@@ -217,6 +220,7 @@ _HOMES = {
     "keyquorum.data.file": ("DataFile",),
     "keyquorum.data.keys": ("DataKey",),
     "keyquorum.data.sealed.sealing": ("seal",),
+    "keyquorum.calls.executor": ("JobExecutor",),
     "keyquorum.data.small.blocking": ("Cipher",),
     "keyquorum.data.small.cipher": ("AsyncCipher", "WrappedKey"),
     "keyquorum.data.small.epochs": ("CipherEpoch", "CipherState"),

@@ -146,10 +146,21 @@ class AsyncMethods:
         entrypoint: str | Sequence[str] | None = None,
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
+        data: Mapping[str, str] | None = None,
+        secrets: Mapping[str, Mapping[str, str | os.PathLike[str]]] | None = None,
+        egress: str | Sequence[str] | None = None,
+        image: str | os.PathLike[str] | None = None,
+        packages: str | os.PathLike[str] | bool | None = None,
+        python: str | None = None,
+        architecture: str | None = None,
+        worker_images: str | Sequence[str] | None = None,
+        stream: bool | None = None,
+        allow_review: bool | None = None,
         nodes: int | None = None,
         private: bool | None = None,
         priority: int = 0,
         name: str = "",
+        idempotency_key: str | None = None,
         not_before: Time | None = None,
         not_after: Time | None = None,
         progress: ProgressCallback | None = None,
@@ -157,7 +168,7 @@ class AsyncMethods:
         """Submit a folder as a job. Returns when the job is encrypted, uploaded and ready for a worker.
 
         Any number of calls can run at once. A call waits until ``not_after`` while the coordinator is away, busy or
-        full. ``progress`` then gets the reason.
+        full. ``progress`` then gets the reason; without it, the reason is logged.
 
         ``key`` names the cluster's key for the job. The other arguments override the folder's ``job.toml``. A text as
         ``entrypoint`` is split as a shell does it. :class:`Resources` replace the whole table ``[resources]``; a
@@ -168,8 +179,15 @@ class AsyncMethods:
         for :meth:`jobs`; only this key file can read it. The manifest is private wherever that works, and a warning
         says where it does not. ``private=True`` refuses such a job, and ``private=False`` always shows the manifest.
 
-        Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
-        bundle.
+        ``data`` adds to ``[data]``: ``{"cohort": "/data/cohort"}``. ``secrets`` adds to ``[secrets]``: ``{"TOKEN":
+        {"env": "HF_TOKEN"}}`` or ``{"TOKEN": {"file": PATH}}``. ``egress`` replaces the list ``allow``. Paths in
+        arguments start at the present folder.
+
+        With an ``idempotency_key``, the call can be repeated from any process that has this key file. It returns the
+        same job in whatever state, or replaces one whose upload was cut.
+
+        Raises :class:`RefusedError` if a policy or a custodian refuses the job, if the folder does not fit into a
+        bundle, or (``EXISTS``) if a job with other files or settings has the idempotency key.
         """
         return await self._jobs.submit(
             folder,
@@ -183,10 +201,21 @@ class AsyncMethods:
             entrypoint=entrypoint,
             resources=resources,
             env=env,
+            data=data,
+            secrets=secrets,
+            egress=egress,
+            image=image,
+            packages=packages,
+            python=python,
+            architecture=architecture,
+            worker_images=worker_images,
+            stream=stream,
+            allow_review=allow_review,
             nodes=nodes,
             private=private,
             priority=priority,
             name=name,
+            idempotency_key=idempotency_key,
             not_before=not_before,
             not_after=not_after,
             progress=progress,
@@ -198,7 +227,8 @@ class AsyncMethods:
         """Upload the folder once, and submit a job for each index in ``array``: ``range(100)`` or ``"0-99"``.
 
         Each job gets ``KEYQUORUM_ARRAY_INDEX`` and ``KEYQUORUM_ARRAY_SIZE``. ``options`` and errors are those of
-        :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before.
+        :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before. With an
+        ``idempotency_key``, a repeated call submits only the missing jobs.
         """
         return await self._jobs.submit_array(folder, array, **options)
 
@@ -271,7 +301,8 @@ class AsyncMethods:
     ) -> str:
         """Wait until the job ends, and return its final state: completed, failed, cancelled or expired.
 
-        Raises :class:`UnavailableError` (``TIMEOUT``) after ``timeout`` seconds. The job itself continues.
+        Raises :class:`UnavailableError` (``TIMEOUT``) after ``timeout`` seconds. The job itself continues. The error,
+        and a warning after ten seconds, say what a job that has not started waits for.
         """
         return await self._jobs.wait(job_id, timeout=timeout, progress=progress)
 
@@ -565,6 +596,15 @@ class AsyncMethods:
     async def services(self) -> tuple[ServiceRecord, ...]:
         """Return your services, the newest first."""
         return await self._services.services()
+
+    async def service_export(self, service: str, *, updates: bool = False, address: str | None = None) -> bytes:
+        """Return the public file with which anyone can run ``keyquorum service connect``.
+
+        ``service`` is an id, or the name of the newest active one. It needs a ``port``. The file names exactly this
+        version; with ``updates``, also each later one that you sign. ``address`` is where users reach the coordinator's
+        ``channels_listen``. By default, it has the host of your profile.
+        """
+        return await self._services.service_export(service, updates=updates, address=address)
 
     async def service_scale(self, service: str, replicas: int) -> ServiceRecord:
         """Let at most ``replicas`` agents run a service. The latest ones stop within seconds.

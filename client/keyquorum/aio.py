@@ -16,15 +16,16 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable
-from functools import cached_property
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import cached_property, partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 from weakref import WeakSet
 
 from keyquorum._async_methods import AsyncMethods
-from keyquorum.cluster.arguments import Duration, seconds
+from keyquorum.cluster.arguments import Duration, JobId, job_id_of, seconds
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.files.profiles import find_profile, has_joined
 from keyquorum.cluster.profile import Profile, load_profile
@@ -76,6 +77,11 @@ class AsyncClient(AsyncMethods):
     def __repr__(self) -> str:
         return f"AsyncClient({self.profile.cluster} at {self.profile.coordinator}, {self.profile.callers()})"
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Another process gets a client of its own. The bytes have the profile's path, and no passphrase or key."""
+        session = self._session
+        return partial(connect, confirm_grace=session.grace, reason=session.reason or None), (self.profile,)
+
     async def __aenter__(self) -> Self:
         return self
 
@@ -106,6 +112,23 @@ class AsyncClient(AsyncMethods):
         self._ciphers.add(made)
         return made
 
+    @asynccontextmanager
+    async def cancel_on_error(self, *jobs: JobId) -> AsyncIterator[None]:
+        """Cancel the jobs if the ``with`` block ends with an exception, such as Ctrl-C or a time-out.
+
+        The exception goes on, with a note for each job that had not ended."""
+        job_ids = [job_id_of(job) for job in jobs]
+        try:
+            yield
+        except BaseException as cause:
+            await self._abandon(job_ids, cause)
+            raise
+
+    async def _abandon(self, job_ids: Sequence[str], cause: BaseException) -> None:
+        from keyquorum.jobs.cancelling import cancel_abandoned
+
+        await cancel_abandoned(partial(self.cancel, why="its caller no longer waits for it"), job_ids, cause)
+
     async def close(self) -> None:
         """Close the connections and forget the keys. Calling it again is harmless."""
         for each in list(self._ciphers):
@@ -134,7 +157,7 @@ def _ask_board(path: Path) -> None:
     try:
         catch_up(path)
     except KeyquorumError as error:
-        logging.getLogger("keyquorum").warning("could not look for a newer roster: %s", error.message)
+        logging.getLogger("keyquorum").warning("could not exchange rosters with the board: %s", error.message)
 
 
 class _Board:
@@ -162,7 +185,8 @@ def connect(
 
     ``profile`` is a path, or the name of ``~/.config/keyquorum/NAME/profile.toml``. The default is the environment
     variable ``KEYQUORUM_PROFILE``, then ``~/.config/keyquorum/profile.toml``. A profile from ``keyquorum join`` first
-    gets the newest roster; this blocks for up to three seconds.
+    gets the newest roster; this blocks for up to three seconds. An operator's profile also sends a roster that the
+    board lacks.
 
     ``passphrase`` opens the key files. It is a text, or a function that gets the path of a key file and returns its
     passphrase, or ``None`` to use the environment variable ``KEYQUORUM_PASSPHRASE``. Without either,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import threading
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -63,6 +64,22 @@ class KmsClient(pe.KmsClient):  # type: ignore[misc]
         return self._cipher(master_key_identifier).decrypt(ciphertext, _ASSOCIATED)
 
 
+class _ReadingOneFile(KmsClient):
+    """pyarrow unwraps a column's key again for each row group. This keeps the keys while the file's properties live."""
+
+    def __init__(self, ciphers: Mapping[str, Cipher]) -> None:
+        super().__init__(ciphers)
+        self._keys: dict[tuple[str, str], bytes] = {}
+        self._turns: dict[tuple[str, str], threading.Lock] = {}
+
+    def unwrap_key(self, wrapped_key: str, master_key_identifier: str) -> bytes:
+        which = wrapped_key, master_key_identifier
+        with self._turns.setdefault(which, threading.Lock()):  # pyarrow reads in several threads
+            if which not in self._keys:
+                self._keys[which] = super().unwrap_key(wrapped_key, master_key_identifier)
+            return self._keys[which]
+
+
 def _column(name: object, schema: Any) -> str:
     # pyarrow cuts and trims the names. It would encrypt other columns, and leave this one in plaintext.
     if not isinstance(name, str) or name != name.strip() or any(each in name for each in ",;:"):
@@ -117,6 +134,7 @@ class ParquetKeys:
             name: client.cipher(key, name=name, classification=each, **settings)
             for name, each in classifications.items()
         }
+        self._ciphers = ciphers
         self._factory = pe.CryptoFactory(lambda _: KmsClient(ciphers))
 
     def encryption(
@@ -145,8 +163,10 @@ class ParquetKeys:
         return self._factory.file_encryption_properties(pe.KmsConnectionConfig(), configuration)
 
     def decryption(self) -> Any:
-        """``decryption_properties`` for one file. Only the keys of the columns that are read are asked for.
+        """``decryption_properties`` for one file. They ask once for the key of each column that is read, and keep it.
 
         With them, pyarrow also reads a file that is NOT ENCRYPTED, and says nothing.
         """
-        return self._factory.file_decryption_properties(pe.KmsConnectionConfig(), pe.DecryptionConfiguration())
+        ciphers = self._ciphers
+        factory = pe.CryptoFactory(lambda _: _ReadingOneFile(ciphers))
+        return factory.file_decryption_properties(pe.KmsConnectionConfig(), pe.DecryptionConfiguration())

@@ -9,14 +9,16 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import AsyncGenerator, Coroutine, Generator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator, Sequence
 from concurrent.futures import CancelledError
-from types import TracebackType
+from contextlib import contextmanager
+from functools import partial
+from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from keyquorum._sync_methods import SyncMethods
 from keyquorum.aio import AsyncClient, present_profile
-from keyquorum.cluster.arguments import Duration, seconds
+from keyquorum.cluster.arguments import Duration, JobId, job_id_of, seconds
 from keyquorum.cluster.connection import check_process
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
@@ -26,11 +28,14 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.tls.caller_tls import renewals_ended
 
 if TYPE_CHECKING:
+    from keyquorum.calls.executor import JobExecutor
+    from keyquorum.calls.function_job import Packages
     from keyquorum.data.small.blocking import Cipher
 
 __all__ = ["Client", "connect"]
 
 T = TypeVar("T")
+_CLEAN_UP_SECONDS = 6.0
 
 
 class Client(SyncMethods):
@@ -61,6 +66,11 @@ class Client(SyncMethods):
     def __repr__(self) -> str:
         return repr(self._async).removeprefix("Async")
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Another process gets a client of its own. The bytes have the profile's path, and no passphrase or key."""
+        session = self._async._session
+        return partial(connect, confirm_grace=session.grace, reason=session.reason or None), (self.profile,)
+
     def __enter__(self) -> Self:
         return self
 
@@ -68,6 +78,36 @@ class Client(SyncMethods):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    def executor(
+        self,
+        max_workers: int = 1,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: tuple[Any, ...] = (),
+        idle: Duration = "10m",
+        retries: int = 0,
+        modules: Sequence[ModuleType] = (),
+        packages: Packages = (),
+        allow_pickle: bool = False,
+        **options: Any,
+    ) -> JobExecutor:
+        """Return a :class:`concurrent.futures.Executor` on ``max_workers`` attested jobs that stay warm.
+
+        Each job runs ``initializer(*initargs)``, and then one call after the other. Its global variables stay in
+        memory. A job ends after ``idle`` without a call, and the next call gets a new one. A call that is lost with its
+        job or connection fails; with ``retries``, it is repeated so often, and may run twice.
+        ``modules`` are imported modules or packages of your own. The jobs get their Python files.
+
+        The other arguments are those of :func:`keyquorum.job`, but ``wall_seconds`` is 12 hours by default. This
+        returns when the first job is submitted, and raises the errors of :meth:`submit`.
+        """
+        from keyquorum.calls.executor import ExecutorSettings, JobExecutor
+
+        settings = ExecutorSettings.read(max_workers, idle, retries, packages, allow_pickle, options)
+        return JobExecutor(
+            self._async, self._async._session, self._run, settings, initializer, tuple(initargs), modules
+        )
 
     def cipher(
         self,
@@ -92,6 +132,19 @@ class Client(SyncMethods):
         )
         return Cipher(made, self._run)
 
+    @contextmanager
+    def cancel_on_error(self, *jobs: JobId) -> Iterator[None]:
+        """Cancel the jobs if the ``with`` block ends with an exception, such as Ctrl-C or a time-out.
+
+        The exception goes on, with a note for each job that had not ended."""
+        job_ids = [job_id_of(job) for job in jobs]
+        try:
+            yield
+        except BaseException as cause:
+            if not self._closed:
+                self._run(self._async._abandon(job_ids, cause))
+            raise
+
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         """Start the background thread at the first call, so that a client can be made before a fork."""
         if self._closed:
@@ -107,7 +160,11 @@ class Client(SyncMethods):
         try:
             check_process()
             with self._lock:
-                future = asyncio.run_coroutine_threadsafe(work, self._running_loop())
+                loop = self._running_loop()
+                if threading.current_thread() is self._thread:
+                    step = "Use the client in another thread."
+                    raise StateError(Reason.STATE, "a callback cannot wait for its own client", next_step=step)
+                future = asyncio.run_coroutine_threadsafe(work, loop)
         except StateError:
             work.close()
             raise
@@ -137,6 +194,8 @@ class Client(SyncMethods):
 
     async def _shut_down(self) -> None:
         await renewals_ended()
+        if interrupted := [task for task in asyncio.all_tasks() if task.cancelling()]:
+            await asyncio.wait(interrupted, timeout=_CLEAN_UP_SECONDS)  # an interrupted submit cancels its job
         others = asyncio.all_tasks() - {asyncio.current_task()}
         for task in others:
             task.cancel()

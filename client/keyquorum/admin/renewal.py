@@ -340,6 +340,7 @@ def _epochs(epochs: Sequence[KeyRecord], profile: Profile, custodian: str) -> It
         else:
             until = utc(each.retired_at + each.policy.retain_seconds)
             yield Task(
-                f"{what} is kept until {until} UTC. Move data to the new epoch first: keyquorum data rewrap.",
+                f"{what} is kept until {until} UTC. Move data to the new epoch first: keyquorum data rewrap."
+                f" `keyquorum key show {each.key_id}` lists what needs it, also small secrets.",
                 f"keyquorum key destroy {each.key_id} --epoch {each.epoch}",
             )

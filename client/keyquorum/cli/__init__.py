@@ -12,6 +12,7 @@ This module imports only the table of commands, so that ``--help`` and ``--versi
 - ``recover``: ``keyquorum recover``
 - ``version``: prints the version as JSON
 - ``ui``: options and output that several commands share
+- ``connect``: a local port that leads to a service
 """
 
 from __future__ import annotations

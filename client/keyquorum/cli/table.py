@@ -86,6 +86,8 @@ _SERVICE = CommandGroup(
         "list": Command("keyquorum.cli.owners.service:list_services"),
         "scale": Command("keyquorum.cli.owners.service:scale"),
         "revoke": Command("keyquorum.cli.owners.service:revoke"),
+        "export": Command("keyquorum.cli.owners.service:export"),
+        "connect": Command("keyquorum.cli.connect:connect"),
         "try": _LOCAL,
     },
 )
@@ -269,10 +271,11 @@ _ATTEST = CommandGroup(
     },
 )
 _COLLATERAL = CommandGroup(
-    "Keep the hardware vendors' certificates and lists fresh.",
+    "Keep the hardware vendors' files and the issuers' keys fresh.",
     {
         "refresh": Command("keyquorum.cli.operators.collateral:refresh"),
         "deliver": Command("keyquorum.cli.operators.collateral:deliver"),
+        "issuer": Command("keyquorum.cli.operators.collateral:issuer"),
     },
 )
 _AUDIT = CommandGroup(

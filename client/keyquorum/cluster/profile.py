@@ -125,6 +125,12 @@ class Profile:
     def __repr__(self) -> str:
         return f"Profile({self.cluster} at {self.coordinator}, {self.callers()})"
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Another process reads the same file. The bytes have its path, and no key."""
+        if self.path is None:
+            raise TypeError("only a profile from a file can be pickled")
+        return _load_again, (os.fspath(self.path), self.cluster, self.callers())
+
     def callers(self) -> str:
         """The roles and names in the profile, in words."""
         return ", ".join(f"{each.role} {each.name}" for each in (self.owner, self.operator) if each is not None)
@@ -304,6 +310,19 @@ def load_profile(
         path=file,
         stamp=stamp,
     )
+
+
+def _load_again(path: str, cluster: str, callers: str) -> Profile:
+    profile = load_profile(path)
+    if (profile.cluster, profile.callers()) != (cluster, callers):
+        raise RefusedError(
+            Reason.ROLE,
+            f"in this process, {path} is another profile than the pickled one",
+            expected=f"{callers} in {cluster}",
+            actual=f"{profile.callers()} in {profile.cluster}",
+            next_step=f"Give both processes the same file, and the same {ACTS_FOR_VARIABLE}.",
+        )
+    return profile
 
 
 def _without_forged(newest: Roster, earlier: dict[str, Roster]) -> dict[str, Roster]:

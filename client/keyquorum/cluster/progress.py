@@ -10,12 +10,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 
-__all__ = ["APPROVAL", "RETURNED", "Progress", "ProgressCallback", "Stage", "silent"]
+__all__ = ["APPROVAL", "RETURNED", "WAITING", "Progress", "ProgressCallback", "Stage", "silent"]
 
 APPROVAL = "waits for the approval of the admins of"
 """How the detail of a ceremony begins while people must act."""
 RETURNED = "ready again:"
 """How the detail of a job begins after a worker has returned it with an error."""
+WAITING = "waiting"
+"""How the detail of a submit or a transfer begins while it cannot go on."""
 
 
 class Stage(StrEnum):

@@ -33,6 +33,7 @@ __all__ = [
     "left_open",
     "newest_outcome",
     "not_known",
+    "review_steps",
     "weakest",
 ]
 
@@ -312,3 +313,12 @@ def in_words(found: Confirmation) -> str:
     if found.applied:
         return f"is in the ledger, but not decided yet ({missing})"
     return f"is not known to be in the ledger ({missing})"
+
+
+def review_steps(custodians: Iterable[str]) -> list[str]:
+    """Sentences about custodians that hold a document back. They do not state whether their admins review."""
+    return [
+        f"Not installed yet at {', '.join(sorted(custodians))}. With `--accept automatic`, that takes some seconds",
+        "With `--accept review`, the admin runs: keyquorum-custodian review --dir DIR",
+        "If it lasts, `keyquorum-custodian status` says what is missing",
+    ]

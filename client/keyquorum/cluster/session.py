@@ -83,7 +83,8 @@ class Session:
         self._looked = clock()
         self._connections: dict[str, Connection] = {}
         self._unlocked: dict[str, LoadedKeys] = {}
-        self._unlocking = asyncio.Lock()  # simultaneous calls ask for the passphrase once
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._locks: dict[str, asyncio.Semaphore] = {}
         self._learned = _Learned(profile.roster)
         self.recipients = Recipients()
         self.other_id: dict[str, str] = {}  # the two ids of each verified file, until they are deregistered
@@ -107,9 +108,30 @@ class Session:
         self._unlocked.clear()
         self._learned.team_asked_at = None
         self.recipients.forget()
+        self._follow_loop()
         connections, self._connections = self._connections, {}
         for connection in connections.values():
             await connection.close()
+
+    def _follow_loop(self) -> None:
+        """Connections and locks belong to one event loop. After its end, as in a second ``asyncio.run``, they are made
+        again. Keys and verified facts stay."""
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:  # a thread that works for the loop
+            return
+        if self._loop is loop or (self._loop is not None and self._loop.is_running()):
+            return
+        if self._loop is not None:
+            self._connections, self._locks = {}, {}
+        self._loop = loop
+
+    def turns(self, name: str, at_once: int = 1) -> asyncio.Semaphore:
+        """Limits how many calls of this session do the named work at the same time."""
+        self._follow_loop()
+        if name not in self._locks:
+            self._locks[name] = asyncio.Semaphore(at_once)
+        return self._locks[name]
 
     def _believed(self) -> _Learned:
         """Earlier custodians could have lied while the coordinator hid their successors. So a caller gets a
@@ -146,6 +168,7 @@ class Session:
     def connection(self, role: str | None = None) -> Connection:
         """The connection of ``role``: by default the owner's, if the profile has one."""
         self.pinned.follow_file()
+        self._follow_loop()
         role = role or ("owner" if self.profile.owner is not None else "operator")
         if role not in self._connections:
             self._connections[role] = Connection(self.profile, self.profile.principal(role).tls, clock=self.clock)
@@ -224,7 +247,7 @@ class Session:
 
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
-        async with self._unlocking:
+        async with self.turns("unlock"):  # simultaneous calls ask for the passphrase once
             principal = self.profile.principal(role)
             if role not in self._unlocked:
                 self._unlocked[role] = await self._unlock(principal)

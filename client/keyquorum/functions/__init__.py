@@ -1,6 +1,5 @@
-"""``@keyquorum.job``: a Python function as a job.
+"""``@keyquorum.job``: a Python function as a job. It shares :mod:`keyquorum.calls` with the executor.
 
 - ``decorator``: submits a call, and waits for its value
-- ``program``: the job's program, which calls the function on the worker
-- ``values``: reads the return value without running code from the worker
+- ``call_digest``: tells whether a repeated call is the same one
 """

@@ -7,6 +7,8 @@ The gateway is an owner's process. It sees plaintext, and keeps nothing that a c
 - ``process``: starts and stops the listeners
 - ``transit``: Vault's transit API
 - ``transit_bodies``: reads the bodies of its requests
+- ``health``: Vault's routes about the server itself
+- ``shares``: divides the owner's quota among the callers
 - ``kubernetes``: the KMS v2 plugin for Kubernetes
 - ``probes``: the health check and the metrics, over HTTP
 - ``keys``: the keys in use, and whether each of them works

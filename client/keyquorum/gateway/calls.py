@@ -86,6 +86,12 @@ class Metrics:
             ["operation", "key", "status"],
             registry=registry,
         )
+        self.releases = Counter(
+            "keyquorum_gateway_releases",
+            "Releases that a caller has taken from the owner's quota.",
+            ["caller"],
+            registry=registry,
+        )
         self.seconds = Histogram(
             "keyquorum_gateway_call_seconds", "Time to answer a call.", registry=registry, buckets=_BUCKETS
         )

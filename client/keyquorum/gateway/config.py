@@ -6,6 +6,7 @@ import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +24,7 @@ MAX_CONFIG: Final = 1 << 20
 _MAX_KEYS: Final = 256
 _LONGEST_REUSE: Final = 86400
 _MOUNT: Final = re.compile(r"(?!auth\b|sys\b)[\w-]+(/[\w-]+)*", re.ASCII)
-_DATE: Final = re.compile(r"\d{4}-\d\d-\d\dT.+", re.ASCII)
+_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d[Tt ].+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,11 +134,15 @@ def _caller(name: str, section: Fields, keys: Mapping[str, KeySettings]) -> Call
     _check_among(actions, ACTIONS, f"{section.what} names an unknown action")
     until = None
     if "until" in section:
-        text = section.text("until")
+        written = section.raw("until")
+        text = written.isoformat() if isinstance(written, datetime) else str(written)  # TOML has dates too
         # A duration would begin again at each start, so the token would never end.
         if not _DATE.fullmatch(text):
             raise MalformedError(
-                Reason.MALFORMED, f"{section.what}.until is not a time", expected="2030-01-31T12:00:00Z", actual=text
+                Reason.MALFORMED,
+                f"{section.what}.until is not a time",
+                expected="2030-01-31T12:00:00Z",
+                actual=text[:64],
             )
         until = unix_time(text, f"{section.what}.until", 0)
     section.done()

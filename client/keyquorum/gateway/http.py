@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, Protocol, cast
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, MalformedError, Reason, UnavailableError
 
 __all__ = ["MAX_BODY", "Application", "Connection", "Head", "HttpServer", "Response", "busy"]
 
@@ -45,19 +45,23 @@ class Head:
     headers: dict[bytes, bytes]
     peer: str
     began: float
+    max_body: int = MAX_BODY
+    """The application can raise this when it admits the request, to at most one and a half times as much."""
 
 
 class Response(NamedTuple):
     status: int
     body: bytes
     content_type: str = "application/json"
+    retry_after: int = 0
+    """In seconds. 0 leaves the header out."""
 
 
 class Application(Protocol):
     """What the server calls. None of the methods raises an exception."""
 
     def admit(self, head: Head) -> Response | None:
-        """None if the server may read the body. Otherwise the refusal."""
+        """None if the server may read the body. Otherwise the answer, such as a refusal."""
 
     async def answer(self, head: Head, body: bytes) -> Response:
         """The answer to an admitted request."""
@@ -67,7 +71,8 @@ class Application(Protocol):
 
 
 def busy() -> UnavailableError:
-    return UnavailableError(Reason.QUOTA, "the gateway is busy with other requests", next_step="Try again.")
+    message = "the gateway is busy with other requests"
+    return UnavailableError(Reason.QUOTA, message, next_step="Try again.", details={RETRY_AFTER: "1"})
 
 
 class _State(Enum):
@@ -229,7 +234,7 @@ class Connection(asyncio.Protocol):
         if self._state is _State.HEAD and self._received >= MAX_HEAD:
             self._refuse(431, _too_large("head", MAX_HEAD))
         if self._state is _State.BODY and self._received > 2 * MAX_BODY:
-            self._refuse(413, _too_large("body", MAX_BODY))
+            self._refuse(413, _too_large("body", self._head.max_body))
 
     def on_message_begin(self) -> None:
         if self._state is not _State.HEAD:
@@ -265,8 +270,8 @@ class Connection(asyncio.Protocol):
         self.admitted = True
         if self._parser.should_upgrade():  # llhttp would skip the body
             self._refuse(400, MalformedError(Reason.UNSUPPORTED, "the gateway speaks only HTTP/1.1"))
-        elif int(head.headers.get(b"content-length", b"").strip().lstrip(b"0") or 0) > MAX_BODY:
-            self._refuse(413, _too_large("body", MAX_BODY))
+        elif int(head.headers.get(b"content-length", b"").strip().lstrip(b"0") or 0) > head.max_body:
+            self._refuse(413, _too_large("body", head.max_body))
         else:
             self._received = 0
             self._enter(_State.BODY)
@@ -277,8 +282,8 @@ class Connection(asyncio.Protocol):
         if self._state is not _State.BODY:
             return
         self._body += body
-        if len(self._body) > MAX_BODY:
-            self._refuse(413, _too_large("body", MAX_BODY))
+        if len(self._body) > self._head.max_body:
+            self._refuse(413, _too_large("body", self._head.max_body))
 
     def on_message_complete(self) -> None:
         if self._state is not _State.BODY:
@@ -305,14 +310,14 @@ class Connection(asyncio.Protocol):
             self._send(self._server.application.refuse(self._head, status, error))
 
     def _send(self, response: Response) -> None:
-        status, body, content_type = response
+        status, body, content_type, retry_after = response
         self._keep_alive = self._keep_alive and not self._server.stopping
         lines = (
             f"HTTP/1.1 {status} {responses.get(status, '')}\r\nCache-Control: no-store\r\n"
             f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\n"
         )
-        if status == 429:
-            lines += "Retry-After: 1\r\n"
+        if retry_after:
+            lines += f"Retry-After: {retry_after}\r\n"
         if not self._keep_alive:
             lines += "Connection: close\r\n"
         self._write(f"{lines}\r\n".encode() + (b"" if self._head.method == "HEAD" else body))

@@ -16,12 +16,19 @@ from keyquorum.gateway.http import Application, HttpServer
 from keyquorum.gateway.keys import Keyring
 from keyquorum.gateway.kubernetes import KmsPlugin, serving_kubernetes
 from keyquorum.gateway.probes import Probes
+from keyquorum.gateway.shares import Shares
 from keyquorum.gateway.transit import Transit
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.claimed import hint
 
 __all__ = ["serving"]
 
 _KEPT_SLOTS: Final = 4000  # for all keys together; each takes 3 KiB
+_QUOTA_SECONDS: Final = 10
+_TEAM_SECONDS: Final = 60
+_KUBERNETES: Final = "the Kubernetes plugin"
+"""It has a reserve like a caller, under a name that none can have."""
 
 
 @asynccontextmanager
@@ -51,6 +58,12 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
         check_every=options.check_every,
         probed=options.kubernetes_key,
     )
+
+    def callers() -> list[str]:
+        names = [each.name for each in keyring.config.callers.values()]
+        return names if options.kubernetes_socket is None else [*names, _KUBERNETES]
+
+    shares = Shares(callers, metrics)
     addresses = {}
     async with AsyncExitStack() as stack:
         stack.callback(keyring.close)
@@ -67,7 +80,7 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
         if options.metrics_listen:
             addresses["metrics"] = await listen(options.metrics_listen, Probes(keyring, metrics))
         if options.listen:
-            addresses["transit"] = await listen(options.listen, Transit(keyring, log), tls)
+            addresses["transit"] = await listen(options.listen, Transit(keyring, log, shares), tls)
         if options.kubernetes_socket is not None:
             if options.kubernetes_key not in keyring.keys:
                 raise MalformedError(
@@ -78,6 +91,9 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
             addresses["kubernetes"] = f"unix://{options.kubernetes_socket}"
         # Two tasks, so that a slow check does not delay the removal of a caller.
         stack.push_async_callback(_end, asyncio.create_task(_follow_file(keyring)))
+        if options.listen:
+            stack.push_async_callback(_end, asyncio.create_task(_follow_quota(client, shares)))
+            stack.push_async_callback(_end, asyncio.create_task(_follow_team(client, shares)))
 
         async def keep_checking(wanted: Callable[[str], bool]) -> None:
             await keyring.check_due(wanted)
@@ -95,6 +111,31 @@ async def _follow_file(keyring: Keyring) -> None:
     while True:
         await asyncio.sleep(1)
         keyring.reload()
+
+
+async def _follow_quota(client: AsyncClient, shares: Shares) -> None:
+    """The report is the coordinator's word. With a false one, it refuses no more than it could anyway."""
+    connection = client._session.connection("owner")
+    while True:
+        try:
+            answer = await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest(), patient=False)
+        except KeyquorumError:  # the checks of the keys report an absent cluster
+            pass
+        else:
+            quota = hint(answer).quota
+            if quota.limit:
+                shares.follow(quota.limit, quota.used)
+        await asyncio.sleep(_QUOTA_SECONDS)
+
+
+async def _follow_team(client: AsyncClient, shares: Shares) -> None:
+    while True:
+        try:
+            shares.delegates = len(await client.team())
+        except KeyquorumError:  # the checks of the keys report an absent cluster
+            await asyncio.sleep(_QUOTA_SECONDS)
+        else:
+            await asyncio.sleep(_TEAM_SECONDS)
 
 
 async def _check_keys(keyring: Keyring, wanted: Callable[[str], bool]) -> None:

@@ -14,9 +14,18 @@ from typing import Final, NamedTuple
 from keyquorum.cluster.warned import collecting_warnings
 from keyquorum.gateway.calls import Call, CallLog, status_of, typed
 from keyquorum.gateway.config import Caller, token_digest
-from keyquorum.gateway.http import Head, Response, busy
+from keyquorum.gateway.health import health
+from keyquorum.gateway.http import MAX_BODY, Head, Response, busy
 from keyquorum.gateway.keys import Keyring, ServedKey
-from keyquorum.gateway.transit_bodies import MAX_BATCH, Item, ciphertext_members, read_request
+from keyquorum.gateway.shares import Shares
+from keyquorum.gateway.transit_bodies import (
+    MAX_BATCH,
+    Item,
+    TransitRequest,
+    ciphertext_members,
+    read_creation,
+    read_request,
+)
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 
 __all__ = ["Transit"]
@@ -24,6 +33,8 @@ __all__ = ["Transit"]
 _MAX_CALLS: Final = 128
 _MAX_BATCHED: Final = 3 * MAX_BATCH
 """The items of all batches that are in progress."""
+_MAX_CIPHERTEXTS: Final = MAX_BODY + MAX_BODY // 2
+"""The bytes of a body with ciphertexts. It has room for all that one request can encrypt."""
 _MAX_ITEM_ERROR: Final = 300
 _WRITE: Final = ("PUT", "POST")
 
@@ -45,6 +56,7 @@ _OF_KEYS: Final = {
     "datakey/wrapped": _Route("datakey-wrapped", _WRITE, "encrypt"),
     "keys": _Route("read", ("GET",)),
 }
+_CREATE: Final = _Route("create", _WRITE)
 _LIST: Final = _Route("list", ("LIST",))
 _OF_TOKENS: Final = {
     "/v1/auth/token/lookup-self": _Route("lookup-self", ("GET", *_WRITE)),
@@ -67,13 +79,18 @@ class _NoMethodError(_NoRouteError):
 class Transit:
     """The application behind the gateway's listener."""
 
-    def __init__(self, keyring: Keyring, log: CallLog, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, keyring: Keyring, log: CallLog, shares: Shares, clock: Callable[[], float] = time.time) -> None:
         self._keyring = keyring
         self._log = log
+        self._shares = shares
         self._clock = clock
         self._calls = self._batched = 0
 
     def admit(self, head: Head) -> Response | None:
+        if (answer := health(head, self._keyring)) is not None:
+            return answer
+        if head.target.partition("?")[0].rpartition("/")[0].endswith(("/decrypt", "/rewrap")):
+            head.max_body = _MAX_CIPHERTEXTS
         try:
             self._authenticate(head)
         except KeyquorumError as error:
@@ -92,12 +109,14 @@ class Transit:
         try:
             caller, key = self._authorize(head, call)  # again: the token may have ended while the body came
             if key is None:
-                return self._answered(call, self._about_caller(call.operation, caller))
+                return self._answered(call, self._about_caller(call.operation, caller, _token(head)))
             if self._calls > _MAX_CALLS:
                 raise busy()
             async with asyncio.timeout(self._keyring.timeout):
                 if call.operation == "read":
                     return await self._read(call, key)
+                if call.operation == "create":
+                    return await self._create(call, key, body)
                 return await self._work(call, key, body)
         except Exception as error:
             return self._failed(call, typed(error, call.id))
@@ -107,11 +126,8 @@ class Transit:
     def _authenticate(self, head: Head) -> Caller:
         if self._keyring.problem is not None:
             raise UnavailableError(Reason.UNAVAILABLE, "the gateway's configuration is unusable; its log says why")
-        token = head.headers.get(b"x-vault-token", b"")
-        if not token and head.headers.get(b"authorization", b"").startswith(b"Bearer "):
-            token = head.headers[b"authorization"].removeprefix(b"Bearer ")
         # The time of this look-up can only tell something about digests, which do not help to guess a token.
-        caller = self._keyring.config.callers.get(token_digest(token.strip()))
+        caller = self._keyring.config.callers.get(token_digest(_token(head)))
         if caller is None:
             raise RefusedError(
                 Reason.ROLE,
@@ -155,7 +171,7 @@ class Transit:
             route = _LIST
         elif path.startswith(mount):
             start, _, name = path.removeprefix(mount).rpartition("/")
-            route = _OF_KEYS.get(start)
+            route = _CREATE if start == "keys" and method in _WRITE else _OF_KEYS.get(start)
         if route is None:
             raise _NoRouteError(
                 Reason.UNSUPPORTED,
@@ -172,13 +188,14 @@ class Transit:
             )
         return route, name
 
-    def _about_caller(self, operation: str, caller: Caller) -> Members:
+    def _about_caller(self, operation: str, caller: Caller, token: bytes) -> Members:
         if operation == "list":
             return {"keys": sorted(caller.keys)}
         if operation == "renew-self":
             raise MalformedError(Reason.UNSUPPORTED, "lease is not renewable")  # Vault's seal looks for these words
         ends = None if caller.until is None else f"{datetime.fromtimestamp(caller.until, UTC):%Y-%m-%dT%H:%M:%SZ}"
         return {
+            "id": token.decode(errors="replace"),  # `vault login` stores this
             "display_name": caller.name,
             "expire_time": ends,
             "policies": sorted(caller.actions),
@@ -189,10 +206,24 @@ class Transit:
 
     async def _read(self, call: Call, key: ServedKey) -> Response:
         try:
-            with collecting_warnings() as warnings:
-                state = await key.cipher.state()
+            return await self._described(call, key, [])
         except KeyquorumError as error:
             return self._failed(call, error, 404 if error.reason is Reason.UNKNOWN_KEY else 0)
+
+    async def _create(self, call: Call, key: ServedKey, body: bytes) -> Response:
+        """Programs create their key at each start. As in Vault, that changes nothing about a key that exists."""
+        ignored = read_creation(body, derived=key.settings.derived)
+        try:
+            return await self._described(call, key, [f"key {key.name} already existed", *ignored])
+        except KeyquorumError as error:
+            if error.reason is not Reason.UNKNOWN_KEY:
+                raise
+            step = f"An operator runs `keyquorum key create {key.settings.key}`."
+            raise MalformedError(Reason.UNKNOWN_KEY, "the gateway cannot create a key", next_step=step) from None
+
+    async def _described(self, call: Call, key: ServedKey, notes: Sequence[str]) -> Response:
+        with collecting_warnings() as warnings:
+            state = await key.cipher.state()
         if state.epoch > key.epoch:  # the caller will now rewrap, so a reused key of the old epoch must end
             key.epoch = max(await key.cipher.prepare(), key.epoch)
         usable = [each for each in state.epochs if each.epoch >= state.oldest and each.state != "destroyed"]
@@ -210,11 +241,15 @@ class Transit:
             **dict.fromkeys(("allow_plaintext_backup", "deletion_allowed", "exportable", "imported_key"), False),
             "supports_signing": False,
         }
-        return self._answered(call, data, warnings=warnings)
+        return self._answered(call, data, warnings=[*notes, *warnings])
 
     async def _work(self, call: Call, key: ServedKey, body: bytes) -> Response:
         request = read_request(call.operation.partition("-")[0], body, derived=key.settings.derived)
         call.items = len(request.items)
+        with self._shares.taking(call.caller, _releases(call.operation, key, request.items)):
+            return await self._carry_out(call, key, request)
+
+    async def _carry_out(self, call: Call, key: ServedKey, request: TransitRequest) -> Response:
         if not request.batch:
             (item,) = request.items
             if item.error is not None:
@@ -228,15 +263,17 @@ class Transit:
         finally:
             self._batched -= call.items
         errors = [each.error for each in request.items if each.error is not None]
-        call.failed, status, shown = len(errors), 200, 0
+        call.failed, status, shown, retry_after = len(errors), 200, 0, 0
         if errors:
             worst = max(errors, key=status_of)
             call.reason, status = worst.reason, status_of(worst)
+            retry_after = worst.retry_after
             if call.failed < call.items:
                 shown = request.partial_status
             elif status != 400:  # clients show only `errors`
                 raise worst
-        return self._answered(call, {"batch_results": results}, status, request.warnings, shown)
+        answer = self._answered(call, {"batch_results": results}, status, request.warnings, shown)
+        return answer._replace(retry_after=retry_after)
 
     def _answered(
         self, call: Call, data: Members, status: int = 200, warnings: Sequence[str] = (), shown: int = 0
@@ -257,7 +294,7 @@ class Transit:
     def _failed(self, call: Call, error: KeyquorumError, status: int = 0) -> Response:
         call.reason, call.failed = error.reason, call.items
         status = status or (error.status if isinstance(error, _NoRouteError) else status_of(error))
-        return self._logged(call, status, {"errors": [str(error)]})
+        return self._logged(call, status, {"errors": [str(error)]})._replace(retry_after=error.retry_after)
 
     def _logged(self, call: Call, status: int, document: Mapping[str, object], shown: int = 0) -> Response:
         """Only the caller gets the status ``shown``. It chose that, and could fill the metrics or mislead the log."""
@@ -266,6 +303,21 @@ class Transit:
         except UnavailableError as error:
             shown, document = 503, {"errors": [str(error)]}
         return Response(shown or status, json.dumps(document).encode())
+
+
+def _token(head: Head) -> bytes:
+    token = head.headers.get(b"x-vault-token", b"")
+    if not token and head.headers.get(b"authorization", b"").startswith(b"Bearer "):
+        token = head.headers[b"authorization"].removeprefix(b"Bearer ")
+    return token.strip()
+
+
+def _releases(operation: str, key: ServedKey, items: Sequence[Item]) -> int:
+    """What these items take from the owner's quota. With ``reuse``, the slot for new data belongs to no caller."""
+    given = [each.data for each in items if each.error is None]
+    to_decrypt = key.cipher._missing_keys(given) if operation in ("decrypt", "rewrap") else 0
+    to_encrypt = 0 if operation == "decrypt" or key.settings.reuse else len(given)
+    return to_decrypt + to_encrypt
 
 
 async def _one(operation: str, key: ServedKey, item: Item) -> Members:

@@ -5,15 +5,25 @@ from __future__ import annotations
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.release.ciphertext import epoch_of
+from keyquorum_core.release.ciphertext import Header, epoch_of
 
-__all__ = ["MAX_BATCH", "Item", "TransitRequest", "ciphertext_members", "read_request"]
+__all__ = [
+    "MAX_BATCH",
+    "Item",
+    "TransitRequest",
+    "ciphertext_members",
+    "ciphertext_text",
+    "read_ciphertext",
+    "read_creation",
+    "read_request",
+]
 
 MAX_BATCH: Final = 1000
 _MAX_CONTAINERS: Final = 20 * MAX_BATCH
@@ -28,6 +38,9 @@ _KNOWN: Final = {
     "rewrap": _COMMON | {"ciphertext"},
     "datakey": _COMMON | {"bits"},
 }
+_UNSET: Final = (None, "", False, "false")
+_NEVER_SET: Final = ("exportable", "allow_plaintext_backup", "convergent_encryption")
+_ENCRYPTING_TYPES: Final = (None, "", "aes256-gcm96", "aes128-gcm96", "chacha20-poly1305")
 _BATCH: Final = frozenset({"batch_input", "partial_failure_response_code"})
 
 
@@ -53,18 +66,17 @@ class TransitRequest:
     warnings: list[str]
 
 
+def ciphertext_text(ciphertext: bytes) -> str:
+    return f"vault:v{epoch_of(ciphertext)}:{b64encode(ciphertext).decode()}"
+
+
 def ciphertext_members(ciphertext: bytes) -> dict[str, object]:
-    epoch = epoch_of(ciphertext)
-    return {"ciphertext": f"vault:v{epoch}:{b64encode(ciphertext).decode()}", "key_version": epoch}
+    return {"ciphertext": ciphertext_text(ciphertext), "key_version": epoch_of(ciphertext)}
 
 
 def read_request(operation: str, body: bytes, *, derived: bool) -> TransitRequest:
     """Raises :class:`MalformedError` if the whole request is wrong. A wrong item only has an ``error``."""
-    # A megabyte of "{}," would take 25 MB as Python objects.
-    if len(body) > _MAX_CONTAINERS and sum(map(body.count, (b"{", b"[", b","))) > _MAX_CONTAINERS:
-        raise MalformedError(Reason.TOO_LARGE, f"the body has too many values; a batch has at most {MAX_BATCH} items")
-    parsed = loads(body or b"null", "the body", max_depth=4)
-    members = {} if parsed is None else _object(parsed, "the body")
+    members = _members(body)
     batch = members.get("batch_input")
     if batch is None or operation == "datakey":
         ignored = _ignored(operation, members, derived) - (frozenset() if operation == "datakey" else _BATCH)
@@ -82,6 +94,31 @@ def read_request(operation: str, body: bytes, *, derived: bool) -> TransitReques
     if status and (not 200 <= status <= 599 or status in (204, 304)):
         raise MalformedError(Reason.MALFORMED, "partial_failure_response_code must be an HTTP status with a body")
     return TransitRequest([_item(operation, each, derived) for each in entries], True, status, _warnings(ignored))
+
+
+def read_creation(body: bytes, *, derived: bool) -> list[str]:
+    """The warnings about a request to create a key that exists. Raises :class:`MalformedError` if the caller expects a
+    key that can do something else."""
+    members = _members(body)
+    for name in _NEVER_SET:
+        if members.get(name) not in _UNSET:
+            raise MalformedError(Reason.UNSUPPORTED, f"the gateway has no keys with {name}")
+    if members.get("type") not in _ENCRYPTING_TYPES:
+        raise MalformedError(Reason.UNSUPPORTED, "the gateway's keys only encrypt", expected="the type aes256-gcm96")
+    # The caller would believe that its ciphertexts are bound to their context.
+    if members.get("derived") not in _UNSET and not derived:
+        raise MalformedError(
+            Reason.UNSUPPORTED, "this key is not derived", next_step="Add a key with `derived = true` to gateway.toml."
+        )
+    return _warnings(members.keys() - {"type", "derived", *_NEVER_SET})
+
+
+def _members(body: bytes) -> Mapping[str, object]:
+    # A megabyte of "{}," would take 25 MB as Python objects.
+    if len(body) > _MAX_CONTAINERS and sum(map(body.count, (b"{", b"[", b","))) > _MAX_CONTAINERS:
+        raise MalformedError(Reason.TOO_LARGE, f"the body has too many values; a batch has at most {MAX_BATCH} items")
+    parsed = loads(body or b"null", "the body", max_bytes=len(body) + 4, max_depth=4)  # the server limits its size
+    return {} if parsed is None else _object(parsed, "the body")
 
 
 def _object(value: object, what: str) -> Mapping[str, object]:
@@ -108,7 +145,7 @@ def _item(operation: str, members: Mapping[str, object], derived: bool) -> Item:
     try:
         item.reference = _text(members, "reference") or ""
         for name in _UNSUPPORTED:
-            if members.get(name) not in (None, "", False, "false"):
+            if members.get(name) not in _UNSET:
                 raise MalformedError(Reason.UNSUPPORTED, f"the gateway does not support {name}")
         item.associated = _associated(members, derived)
         if operation != "decrypt":
@@ -118,7 +155,7 @@ def _item(operation: str, members: Mapping[str, object], derived: bool) -> Item:
         elif operation == "datakey":
             item.bits = _integer(members, "bits", 256)
         else:
-            item.data = _ciphertext(_required(members, "ciphertext"))
+            item.data = read_ciphertext(_required(members, "ciphertext"))
     except MalformedError as error:
         item.error = error.with_traceback(None)
     return item
@@ -134,15 +171,23 @@ def _associated(members: Mapping[str, object], derived: bool) -> bytes:
     return transcript(_CONTEXT_LABEL, context, associated)
 
 
-def _ciphertext(text: str) -> bytes:
+def read_ciphertext(text: str) -> bytes:
+    """The small ciphertext after ``vault:vN:``. Raises :class:`MalformedError`."""
     match = _CIPHERTEXT.fullmatch(text)
     if match is None:
         raise MalformedError(Reason.MALFORMED, "the ciphertext does not begin with vault:vN:")
     ciphertext = _base64(match[2], "the ciphertext")
-    # Tools read the prefix to decide what to rewrap. It must not claim a newer epoch than the real one.
-    if str(epoch_of(ciphertext)) != match[1]:
-        raise MalformedError(Reason.MALFORMED, "the version in the ciphertext's prefix is not its epoch")
-    return ciphertext
+    Header.require_size(ciphertext)
+    with suppress(MalformedError):
+        # Tools read the prefix to decide what to rewrap. It must not claim a newer epoch than the real one.
+        if str(epoch_of(ciphertext)) == match[1]:
+            return ciphertext
+    # Vault's own ciphertexts have the same prefix, and begin with a random nonce.
+    raise MalformedError(
+        Reason.MALFORMED,
+        "keyquorum has not made this ciphertext: it is from a Vault or OpenBao server, or it was changed or cut",
+        next_step="Decrypt it at that server, and encrypt it here. See docs/guides/owner/from-vault.md.",
+    )
 
 
 def _text(members: Mapping[str, object], name: str) -> str | None:

@@ -30,6 +30,7 @@ from keyquorum.jobs.folders.digests import LARGE_BYTES
 from keyquorum.jobs.folders.folder import FolderFile, JobFolder, JobSettings
 from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum.jobs.transfer import upload
+from keyquorum.jobs.upload_turns import UploadTurn
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import JOB_ID
 from keyquorum_core.errors import KeyquorumError
@@ -59,12 +60,14 @@ class _Note:
 
 
 class Apart:
-    """The parts of one job. Call :meth:`plan`, then :meth:`send`, and :meth:`remember` after the commit.
+    """The parts of one job. Call :meth:`plan`, :meth:`send`, :meth:`remember` after the commit, and :meth:`close`.
 
     Without ``allowed``, there are none: nodes of release 0.2 do not know them."""
 
     def __init__(self, state_dir: Path, folder: JobFolder, *, allowed: bool) -> None:
+        self._state_dir = state_dir
         self._notes_folder = state_dir / _NOTES
+        self._turns: list[UploadTurn] = []
         self._folder = folder
         self._files = _divide(folder) if allowed else {}
         self._blake3: set[str] = set()
@@ -92,9 +95,8 @@ class Apart:
         scope += [settings.export_control, settings.options.worker_images]
         scope += map(sorted, (settings.regions, settings.evidence_types, settings.purposes))
         subjects = await asyncio.to_thread(self._read, owner, json.dumps(scope), progress)
-        for kind, note in self._notes.items():
-            if note.job and not await self._is_stored(connection, note.job, kind):
-                self._notes[kind] = _Note(digests=note.digests, stamps=note.stamps)
+        for kind in sorted(self._notes):  # all tasks take their turns in one order
+            await self._find_or_take_turn(connection, kind, progress)
         if not self._notes:
             return subjects, settings
         sources = {kind: note.job for kind, note in self._notes.items()}
@@ -113,6 +115,8 @@ class Apart:
                 continue
 
             def report(each: Progress, kind: str = kind) -> None:
+                for turn in self._turns:
+                    turn.note_progress()
                 progress(replace(each, part=kind))
 
             files, key = replace(self._folder, files=self._files[kind]), bytes.fromhex(note.key)
@@ -132,6 +136,41 @@ class Apart:
         if self._notes:
             await asyncio.to_thread(self._write, job)
 
+    def close(self) -> None:
+        """Let the tasks go on that wait for these parts."""
+        for turn in self._turns:
+            turn.give_back()
+
+    @property
+    def borrows(self) -> bool:
+        """Whether the job needs a part of another job."""
+        return any(note.job for note in self._notes.values())
+
+    async def _find_or_take_turn(self, connection: Connection, kind: str, progress: ProgressCallback) -> None:
+        """Use the part of an earlier job, also if that is still being uploaded. Otherwise this task uploads it."""
+        if await self._find(connection, kind):
+            return
+        content = json.dumps(self._notes[kind].digests, sort_keys=True).encode()
+        turn = UploadTurn(
+            self._state_dir, hmac.digest(self._key(b"turn"), content + self._names[kind].encode(), "sha256").hex()
+        )
+        self._turns.append(turn)
+        await turn.take(kind, progress)
+        if await self._find(connection, kind):
+            turn.give_back()
+
+    async def _find(self, connection: Connection, kind: str) -> bool:
+        own = self._notes[kind]
+        for note in await asyncio.to_thread(self._load, self._names[kind]):
+            if note.digests != own.digests:
+                continue
+            if await self._is_stored(connection, note.job, kind):
+                self._notes[kind] = replace(note, stamps=own.stamps)
+                return True
+            with contextlib.suppress(OSError):
+                (self._notes_folder / f"{self._names[kind]}.{note.job}").unlink()
+        return False
+
     def _size(self, kind: str) -> int:
         return ciphertext_size(bundle_size((file.name, file.size) for file in self._files[kind]))
 
@@ -144,7 +183,7 @@ class Apart:
         return state.complete and state.size == self._size(kind)
 
     def _read(self, owner: LoadedKeys, scope: str, progress: ProgressCallback) -> tuple[Subject, ...]:
-        """Hash the files whose digests no note has, and keep the notes whose files are the same."""
+        """Hash the files whose digests no note has, and begin a note for each part."""
         known: dict[str, str] = {}
         stamps = {file.name: stamp_of(file) for files in self._files.values() for file in files}
         self._identity = owner.identity
@@ -152,14 +191,13 @@ class Apart:
             listed = [(file.name, file.size, file.executable, file.name in self._blake3) for file in files]
             shape = json.dumps([scope, kind, listed])
             self._names[kind] = hmac.digest(self._key(b"name"), shape.encode(), "sha256").hex()
-            self._notes[kind] = note = self._load(self._names[kind])
-            known |= {name: note.digests[name] for name, stamp in note.stamps.items() if stamp == stamps[name] != ""}
+            for note in self._load(self._names[kind]):
+                unchanged = (name for name, stamp in note.stamps.items() if stamp == stamps[name] != "")
+                known |= {name: note.digests[name] for name in unchanged}
         subjects = self._folder.subjects(known, progress, self._blake3)
         digests = {each.name: each.digest for each in subjects}
         for kind, files in self._files.items():
-            present = {file.name: digests[file.name] for file in files}
-            if present != self._notes[kind].digests:
-                self._notes[kind] = _Note(digests=present)
+            self._notes[kind] = _Note(digests={file.name: digests[file.name] for file in files})
             # A digest belongs to a stamp only if the file had that stamp before and after it was read.
             steady = {each.name for each in files if each.name in known or stamp_of(each) == stamps[each.name]}
             self._notes[kind].stamps = {name: stamps[name] for name in steady}
@@ -169,13 +207,15 @@ class Apart:
         """Each note has its own. Otherwise one call to a keeper would open all notes that are written after its end."""
         return self._identity.resume_key(hashlib.sha512(b"keyquorum/v1/uploads" + use).digest())
 
-    def _load(self, name: str) -> _Note:
+    def _load(self, name: str) -> list[_Note]:
+        """The notes of parts whose files have the same names and sizes."""
+        notes = []
         for path in self._notes_folder.glob(f"{name}.*"):
             with contextlib.suppress(OSError, InvalidTag, ValueError):
                 data = path.read_bytes()
                 nonce, sealed = data[:12], data[12:]
-                return _Note(**json.loads(AESGCM(self._key(nonce)).decrypt(nonce, sealed, path.name.encode())))
-        return _Note()
+                notes.append(_Note(**json.loads(AESGCM(self._key(nonce)).decrypt(nonce, sealed, path.name.encode()))))
+        return notes
 
     def _write(self, job: str) -> None:
         with contextlib.suppress(OSError, KeyquorumError):
@@ -183,7 +223,6 @@ class Apart:
             for kind, note in self._notes.items():
                 note.job = note.job or job
                 name, nonce = f"{self._names[kind]}.{note.job}", secrets.token_bytes(12)
-                _remove(list(self._notes_folder.glob(f"{self._names[kind]}.*")))
                 sealed = AESGCM(self._key(nonce)).encrypt(nonce, json.dumps(asdict(note)).encode(), name.encode())
                 replace_file(self._notes_folder / name, nonce + sealed, mode=0o600, durable=False)
             _remove(sorted(self._notes_folder.iterdir(), key=os.path.getmtime)[:-_MOST_NOTES])

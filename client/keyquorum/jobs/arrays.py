@@ -20,6 +20,7 @@ from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.folder import FolderFile, JobFolder, read_folder
+from keyquorum.jobs.idempotency import files_digest
 from keyquorum.jobs.job import ARRAY_INDEX
 from keyquorum.jobs.outcomes.verify import OpenedJob
 from keyquorum.jobs.submitted import SubmittedJob
@@ -60,11 +61,19 @@ class ArrayFolder(JobFolder):
 
     hashed: tuple[Subject, ...] = ()
     """The subjects of the first job, once there is one."""
+    digest: bytes = b""
+    """Of the files, if the array has an idempotency key."""
 
     @staticmethod
-    def read(path: Path, progress: ProgressCallback = silent) -> ArrayFolder:
-        found = read_folder(path, partial(wheels_for, progress=progress))
-        return ArrayFolder(path, found.files, found.settings, read_at=found.read_at)
+    def read(
+        path: Path,
+        progress: ProgressCallback = silent,
+        contents: Mapping[str, object] | None = None,
+        key: str | None = None,
+    ) -> ArrayFolder:
+        found = read_folder(path, partial(wheels_for, progress=progress), contents)
+        digest = b"" if key is None else files_digest(found, key, progress)
+        return ArrayFolder(path, found.files, found.settings, digest=digest, read_at=found.read_at)
 
     def __fspath__(self) -> str:
         return str(self.root)
@@ -86,13 +95,14 @@ class ArrayFolder(JobFolder):
 
 
 async def submit_all(
-    path: Path,
+    whole: ArrayFolder,
     indexes: tuple[int, ...],
     submit: Callable[[ArrayFolder, dict[str, str]], Awaitable[SubmittedJob]],
     opened: Callable[[str], Awaitable[tuple[OpenedJob, DerivedKey]]],
-    progress: ProgressCallback = silent,
 ) -> dict[int, SubmittedJob]:
-    """Call ``submit`` with the variables of each index. After an error, no more jobs are submitted."""
+    """Call ``submit`` with the variables of each index. After an error, no more jobs are submitted.
+
+    ``opened`` gives a job's documents, with the whole manifest, and its key."""
     done: dict[int, SubmittedJob] = {}
     errors: list[KeyquorumError] = []
     pending = iter(indexes)
@@ -107,12 +117,9 @@ async def submit_all(
             except KeyquorumError as error:
                 errors.append(error)
 
-    whole = await asyncio.to_thread(ArrayFolder.read, path, progress)
     await one(whole, next(pending))
     try:
-        first = done[indexes[0]].job
-        job, key = await opened(first.id)
-        shared = whole.uploaded_by(job._replace(manifest=first.manifest), key)
+        shared = whole.uploaded_by(*await opened(done[indexes[0]].id))
     except KeyquorumError as error:
         errors.append(error)
     else:

@@ -1,20 +1,22 @@
-"""Makes custodians refuse a cancelled job (docs/spec/changes.md, "Cancelled jobs")."""
+"""Makes custodians refuse a cancelled job (docs/spec/changes.md, "Cancelled jobs"), and cancels abandoned jobs."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable, Iterable
 
 from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.job import Job
 from keyquorum_core.changes.owners import JobCancellation
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason
 
-__all__ = ["enter_cancellation"]
+__all__ = ["cancel_abandoned", "enter_cancellation"]
 
 _LOG = logging.getLogger("keyquorum")
+_ABANDONED_SECONDS = 20.0  # a person has pressed Ctrl-C, and waits
 
 
 async def enter_cancellation(session: Session, owner: LoadedKeys, job: Job) -> None:
@@ -37,6 +39,24 @@ async def enter_cancellation(session: Session, owner: LoadedKeys, job: Job) -> N
             await report.enter(changes, content, f"the cancellation of job {job.id}", restricts=True)
     except KeyquorumError as error:
         _warn(job, f"{error.message}. Repeat the command when a quorum of custodians answers")
+
+
+async def cancel_abandoned(cancel: Callable[[str], Awaitable[Job]], jobs: Iterable[str], cause: BaseException) -> None:
+    """Cancel the jobs that no one waits for after ``cause``. That exception gets a note for each, and stays the only
+    error."""
+
+    async def one(job_id: str) -> None:
+        try:
+            async with asyncio.timeout(_ABANDONED_SECONDS):
+                await cancel(job_id)
+        except (KeyquorumError, TimeoutError) as error:
+            has_ended = isinstance(error, KeyquorumError) and error.reason is Reason.STATE
+            if not has_ended:
+                cause.add_note(f"Job {job_id} may still run. Cancel it with: keyquorum job cancel {job_id}")
+        else:
+            cause.add_note(f"Job {job_id} was cancelled.")
+
+    await asyncio.gather(*map(one, jobs))
 
 
 def _warn(job: Job, why: str) -> None:

@@ -5,7 +5,7 @@ States cannot be verified. They tell the client when to fetch a result, never wh
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields, replace
 
 from keyquorum.cluster.progress import RETURNED
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
@@ -64,6 +64,17 @@ class Job:
 
     def __repr__(self) -> str:
         return f"Job({self.id}, {self.state}, key {self.key_id})"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Orchestrators store pickles. So the name and the private part of the manifest stay in this process."""
+        public = replace(self, manifest=self.signed, name="")
+        return Job, tuple(getattr(public, member.name) for member in fields(public))
+
+    def __copy__(self) -> Job:
+        return self
+
+    def __deepcopy__(self, memo: object) -> Job:
+        return self
 
     @property
     def final(self) -> bool:

@@ -28,9 +28,11 @@ from keyquorum.jobs.cancelling import enter_cancellation
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.folder import JobFolder, JobSettings, read_folder
 from keyquorum.jobs.folders.regions import Regions
+from keyquorum.jobs.folders.settings import CONTENTS
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.grants.named_data import resolve
-from keyquorum.jobs.job import Job, JobEvent, in_words, job_from_wire, own_manifest
+from keyquorum.jobs.idempotency import Idempotency, check_key, content_of, files_digest
+from keyquorum.jobs.job import ARRAY_INDEX, Job, JobEvent, in_words, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
 from keyquorum.jobs.newest_epoch import NewestEpoch, OutdatedError
 from keyquorum.jobs.outcomes.held import fetch_held
@@ -49,10 +51,11 @@ from keyquorum.jobs.outcomes.verify import (
 from keyquorum.jobs.packed import packing as packed
 from keyquorum.jobs.privacy import choose_form
 from keyquorum.jobs.private_parts import PrivateParts
-from keyquorum.jobs.queue import list_jobs, priority_of, require_name, require_priority
+from keyquorum.jobs.queue import list_jobs, priority_of, require_kept
 from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, key_for_team, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
+from keyquorum.jobs.wait_reasons import log_reasons, logged_waits, reason_of
 from keyquorum.jobs.watching import events_of
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
@@ -92,6 +95,7 @@ class _Order:
     priority: int
     name: str
     report: ProgressCallback
+    idempotency: Idempotency | None
 
 
 class JobMethods:
@@ -102,8 +106,6 @@ class JobMethods:
         self._cache = RootCache(session.profile.state_dir)
         self._private = PrivateParts(session.profile.state_dir)
         self._regions = Regions()
-        self._uploads = asyncio.Semaphore(TRANSFERS)
-        self._downloads = asyncio.Semaphore(TRANSFERS)
 
     async def submit(
         self,
@@ -119,10 +121,21 @@ class JobMethods:
         entrypoint: str | Sequence[str] | None = None,
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
+        data: Mapping[str, str] | None = None,
+        secrets: Mapping[str, Mapping[str, str | os.PathLike[str]]] | None = None,
+        egress: str | Sequence[str] | None = None,
+        image: str | os.PathLike[str] | None = None,
+        packages: str | os.PathLike[str] | bool | None = None,
+        python: str | None = None,
+        architecture: str | None = None,
+        worker_images: str | Sequence[str] | None = None,
+        stream: bool | None = None,
+        allow_review: bool | None = None,
         nodes: int | None = None,
         private: bool | None = None,
         priority: int = 0,
         name: str = "",
+        idempotency_key: str | None = None,
         not_before: Time | None = None,
         not_after: Time | None = None,
         progress: ProgressCallback | None = None,
@@ -130,7 +143,7 @@ class JobMethods:
         """Submit a folder as a job. Returns when the job is encrypted, uploaded and ready for a worker.
 
         Any number of calls can run at once. A call waits until ``not_after`` while the coordinator is away, busy or
-        full. ``progress`` then gets the reason.
+        full. ``progress`` then gets the reason; without it, the reason is logged.
 
         ``key`` names the cluster's key for the job. The other arguments override the folder's ``job.toml``. A text as
         ``entrypoint`` is split as a shell does it. :class:`Resources` replace the whole table ``[resources]``; a
@@ -141,17 +154,38 @@ class JobMethods:
         for :meth:`jobs`; only this key file can read it. The manifest is private wherever that works, and a warning
         says where it does not. ``private=True`` refuses such a job, and ``private=False`` always shows the manifest.
 
-        Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
-        bundle.
+        ``data`` adds to ``[data]``: ``{"cohort": "/data/cohort"}``. ``secrets`` adds to ``[secrets]``: ``{"TOKEN":
+        {"env": "HF_TOKEN"}}`` or ``{"TOKEN": {"file": PATH}}``. ``egress`` replaces the list ``allow``. Paths in
+        arguments start at the present folder.
+
+        With an ``idempotency_key``, the call can be repeated from any process that has this key file. It returns the
+        same job in whatever state, or replaces one whose upload was cut.
+
+        Raises :class:`RefusedError` if a policy or a custodian refuses the job, if the folder does not fit into a
+        bundle, or (``EXISTS``) if a job with other files or settings has the idempotency key.
         """
-        report = progress or silent
+        report = progress or logged_waits()
+        if idempotency_key is not None and not isinstance(folder, ArrayFolder):
+            check_key(idempotency_key)
         if name != "":
             check_name(name)
         start = None if not_before is None else unix_time(not_before, "not_before", self._session.clock())
         end = None if not_after is None else unix_time(not_after, "not_after", self._session.clock())
         statements = [provenance] if isinstance(provenance, str | os.PathLike) else provenance
-        async with self._uploads:
-            read = partial(read_folder, Path(folder), partial(wheels_for, progress=report))
+        contents = {
+            "data": data,
+            "secrets": secrets,
+            "egress": egress,
+            "image": image,
+            "packages": packages,
+            "python": python,
+            "architecture": architecture,
+            "worker_images": worker_images,
+            "stream": stream,
+            "allow_review": allow_review,
+        }
+        async with self._session.turns("upload", TRANSFERS):
+            read = partial(read_folder, Path(folder), partial(wheels_for, progress=report), contents)
             found = folder if isinstance(folder, ArrayFolder) else await asyncio.to_thread(read)
             settings = found.settings.overridden(
                 entrypoint=command(entrypoint, "entrypoint"),
@@ -165,37 +199,82 @@ class JobMethods:
                 nodes=nodes,
                 private=private,
             )
-            owner = await self._session.unlocked("owner")
-            connection = self._session.connection("owner")
-            is_small = sum(file.size for file in found.files) <= SMALL_BYTES
-            # A delegate seals its job's key to the epoch at once, and approvers are not asked about a doubtful job.
-            early = is_small and owner.delegate is None and not self._session.reason
-            # The cluster may have raised its oldest release. A public manifest could not be taken back.
-            early &= self._session.profile.roster.is_at_least("0.4")
-            provenance_files, repeats = [Path(each) for each in statements], 3
-            while True:
-                with connection.waiting(end or time.time() + DEFAULT_WINDOW):
-                    epoch = NewestEpoch(self._session, connection, key, early=early)
-                with closing(epoch):
-                    with connection.waiting(end or time.time() + DEFAULT_WINDOW):
-                        await epoch.at_hand()
-                        spelled = await self._regions.spell(connection, settings.regions, self._session.profile)
-                        resolved = await resolve(self._session, replace(settings, regions=spelled))
-                        resolved = await GrantMethods(self._session).for_grants(found, resolved)
-                        resolved = await choose_form(self._session, resolved, self._regions)
-                    order = _Order(found, resolved, provenance_files, start, end, priority, name, report)
-                    try:
-                        return await epoch.use(partial(self._submit_under, order, epoch))
-                    except OutdatedError as outdated:
-                        if not repeats:
-                            raise outdated.error from None
-                        early, repeats = False, repeats - 1
+            idempotency = None
+            if idempotency_key is not None:
+                if isinstance(found, ArrayFolder):
+                    files = found.digest
+                else:
+                    files = await asyncio.to_thread(files_digest, found, idempotency_key, report)
+                idempotency = await Idempotency.of(self._session, idempotency_key, content_of(files, settings, key))
+            order = _Order(
+                found, settings, list(map(Path, statements)), start, end, priority, name, report, idempotency
+            )
+            if earlier := await self._earlier(order):
+                return earlier
+            try:
+                return await self._submit_new(order, key)
+            except (StateError, RefusedError):  # a simultaneous submit with the same key may have been faster
+                if earlier := await self._earlier(order):
+                    return earlier
+                raise
+
+    async def _earlier(self, order: _Order) -> SubmittedJob | None:
+        """The job that has the order's idempotency key."""
+        if order.idempotency is None:
+            return None
+        with Connection.waiting(order.end or time.time() + DEFAULT_WINDOW):
+            job = await order.idempotency.committed_job(self._session, order.report)
+        if job is None:
+            return None
+        (whole,) = await self._shown([job], await self._session.unlocked("owner"))
+        return SubmittedJob.unasked(whole, repeated=True)
+
+    async def _submit_new(self, order: _Order, key: str) -> SubmittedJob:
+        owner = await self._session.unlocked("owner")
+        connection = self._session.connection("owner")
+        is_small = sum(file.size for file in order.folder.files) <= SMALL_BYTES
+        # A delegate seals its job's key to the epoch at once, and approvers are not asked about a doubtful job.
+        early = is_small and owner.delegate is None and not self._session.reason
+        # The cluster may have raised its oldest release. A public manifest could not be taken back.
+        early &= self._session.profile.roster.is_at_least("0.4")
+        repeats = 3
+        while True:
+            with connection.waiting(order.end or time.time() + DEFAULT_WINDOW):
+                epoch = NewestEpoch(self._session, connection, key, early=early)
+            with closing(epoch):
+                with connection.waiting(order.end or time.time() + DEFAULT_WINDOW):
+                    await epoch.at_hand()
+                    spelled = await self._regions.spell(connection, order.settings.regions, self._session.profile)
+                    resolved = await resolve(self._session, replace(order.settings, regions=spelled))
+                    resolved = await GrantMethods(self._session).for_grants(order.folder, resolved)
+                    resolved = await choose_form(self._session, resolved, self._regions)
+                try:
+                    return await epoch.use(partial(self._submit_under, replace(order, settings=resolved), epoch))
+                except OutdatedError as outdated:
+                    await epoch.cancel_job("its submit has begun again")
+                    if not repeats:
+                        raise outdated.error from None
+                    early, repeats = False, repeats - 1
+                except (KeyquorumError, asyncio.CancelledError):
+                    await epoch.cancel_job("its submit has failed or was interrupted")
+                    raise
 
     async def _submit_under(self, order: _Order, epoch: NewestEpoch, record: KeyRecord) -> SubmittedJob:
-        owner, connection = await self._session.unlocked("owner"), self._session.connection("owner")
         await epoch.require_usable(record)
-        profile, root = self._session.profile, b""
+        profile = self._session.profile
         apart = Apart(profile.state_dir, order.folder, allowed=protocol_of(profile.roster).attachments_apart)
+        with closing(apart):
+            try:
+                return await self._submit_parts(order, epoch, record, apart)
+            except StateError as error:
+                if error.reason is Reason.NOT_FOUND and apart.borrows:  # another task has deleted its job meanwhile
+                    epoch.note_job(error.details.get("job", ""))
+                    raise OutdatedError(error) from None
+                raise
+
+    async def _submit_parts(self, order: _Order, epoch: NewestEpoch, record: KeyRecord, apart: Apart) -> SubmittedJob:
+        owner, connection = await self._session.unlocked("owner"), self._session.connection("owner")
+        root = b""
         subjects, settings = await apart.plan(
             connection, owner, record, order.settings, order.report, provenance=bool(order.provenance)
         )
@@ -227,6 +306,9 @@ class JobMethods:
         request.only_if_active = epoch.note_job(job)
         if order.name:
             request.sealed_name = seal_name(order.name, owner.identity, job)
+        if order.idempotency is not None:
+            request.idempotency_tag = order.idempotency.tag
+            request.idempotency_mac = order.idempotency.mac(job, root)
         try:
             with Span("client", "submit", job, label=ROOT), connection.waiting(prepared.manifest.not_after):
                 made = await self._hand_in(request, prepared, apart, record, order.report, root, epoch)
@@ -243,16 +325,32 @@ class JobMethods:
         """Upload the folder once, and submit a job for each index in ``array``: ``range(100)`` or ``"0-99"``.
 
         Each job gets ``KEYQUORUM_ARRAY_INDEX`` and ``KEYQUORUM_ARRAY_SIZE``. ``options`` and errors are those of
-        :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before.
+        :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before. With an
+        ``idempotency_key``, a repeated call submits only the missing jobs.
         """
         env = options.pop("env", None) or {}
-        return await submit_all(
-            Path(folder),
-            indexes_of(array),
-            lambda read, own: self.submit(read, env={**env, **own}, **options),
-            self._opened_job,
-            options.get("progress") or silent,
+        contents = {name: options.pop(name) for name in CONTENTS & options.keys()}
+        key = options.pop("idempotency_key", None)
+        key = None if key is None else check_key(key)
+        indexes = indexes_of(array)
+        whole = await asyncio.to_thread(
+            ArrayFolder.read, Path(folder), options.get("progress") or silent, contents, key
         )
+
+        async def submit(read: ArrayFolder, own: dict[str, str]) -> SubmittedJob:
+            own_key = key and f"{key}[{own[ARRAY_INDEX]}]"
+            return await self.submit(read, env={**env, **own}, idempotency_key=own_key, **options)
+
+        return await submit_all(whole, indexes, submit, self._whole_job)
+
+    async def _whole_job(self, job_id: str) -> tuple[OpenedJob, DerivedKey]:
+        """As :meth:`_opened_job`, with the private part of the manifest."""
+        job, key = await self._opened_job(job_id)
+        connection, owner = self._session.connection("owner"), await self._session.unlocked("owner")
+        manifest = await self._private.of_result(connection, job, key, owner.identity)
+        if manifest.options.private:
+            raise UnavailableError(Reason.UNAVAILABLE, f"the private part of job {job_id} could not be read")
+        return job._replace(manifest=manifest), key
 
     async def submit_packed(self, file: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> Job:
         """Submit a file from ``keyquorum job pack``. This needs no key file. Calling it again is harmless."""
@@ -307,12 +405,13 @@ class JobMethods:
         connection = self._session.connection("owner")
         job = prepared.binding
         waits, small = waiting(Stage.OPEN, 0, report), SMALL_BYTES
-        in_one_call = protocol_of(self._session.profile.roster).short_calls and not root
+        in_one_call = protocol_of(self._session.profile.roster).short_calls and not root and not request.idempotency_tag
+        # Once the job may be committed, a retry must find it.
+        committing = epoch.keep_job if request.idempotency_tag else lambda: None
         if not in_one_call:
             accepted = await connection.unary(connection.jobs.Submit, request, waits=waits)
             job_from_wire(accepted, owner.owner_identity, job.job_id)
-            await require_priority(connection, accepted, request.priority)
-            await require_name(connection, accepted, request.sealed_name)
+            require_kept(request, accepted)
             small = hint(accepted).small_bytes
         recipient, sign = await self._recipient(owner, prepared.manifest, job.job_id)
         answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
@@ -323,10 +422,8 @@ class JobMethods:
             await epoch.require_usable(record)  # stolen keys of an earlier roster could have endorsed the sealing key
             key = job.key_from(root)
             await asyncio.to_thread(self._keep, prepared, key, owner)
-            state = await send(connection, owner, prepared, apart, key, report, True, (), small)
-            return SubmittedJob(
-                job=state, custodians=(), blamed=(), suspected=(), refused={}, confirmed=True, doubt="", missing=()
-            )
+            state = await send(connection, owner, prepared, apart, key, report, True, (), small, committing)
+            return SubmittedJob.unasked(state)
         opened = await ask(
             connection,
             answers,
@@ -341,7 +438,9 @@ class JobMethods:
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._keep, prepared, opened.key, owner)
         others = candidates_of(opened) if protocol_of(self._session.profile.roster).candidates else ()
-        state = await send(connection, owner, prepared, apart, opened.key, report, opened.confirmed, others, small)
+        state = await send(
+            connection, owner, prepared, apart, opened.key, report, opened.confirmed, others, small, committing
+        )
         return SubmittedJob(
             job=state,
             custodians=tuple(sorted(answers.answered)),
@@ -477,24 +576,35 @@ class JobMethods:
     ) -> str:
         """Wait until the job ends, and return its final state: completed, failed, cancelled or expired.
 
-        Raises :class:`UnavailableError` (``TIMEOUT``) after ``timeout`` seconds. The job itself continues.
+        Raises :class:`UnavailableError` (``TIMEOUT``) after ``timeout`` seconds. The job itself continues. The error,
+        and a warning after ten seconds, say what a job that has not started waits for.
         """
         return await self._wait(job_id_of(job_id), timeout, progress or silent)
 
     async def _wait(self, job_id: str, timeout: Duration | None, report: ProgressCallback, spent: float = 0.0) -> str:
         limit = seconds(timeout, "timeout")
+        connection = self._session.connection("owner")
         if timeout is not None:
-            self._session.connection("owner").expect()
+            connection.expect()
         state = f"no answer from the coordinator at {self._session.profile.coordinator}"
+        has_answered = False
+        explaining = asyncio.create_task(log_reasons(connection, job_id))
         try:
             async with asyncio.timeout(limit - spent), aclosing(self.watch(job_id)) as events:
                 async for event in events:
-                    state = event.state
+                    state, has_answered = event.state, True
                     report(Progress(Stage.WAIT, event.sequence, 0, in_words(event)))
         except TimeoutError:
+            reason = await reason_of(connection, job_id) if has_answered else ""
             raise UnavailableError(
-                Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {duration(limit)}", actual=state
+                Reason.TIMEOUT,
+                f"job {job_id} has not ended yet" + (f": it waits for {reason}" if reason else ""),
+                expected=f"within {duration(limit)}",
+                actual=state,
+                details={"job": job_id},
             ) from None
+        finally:
+            explaining.cancel()
         return state
 
     @opens
@@ -553,7 +663,7 @@ class JobMethods:
         at_hand = to_verify(message).artifacts
         copy = partial(download, connection, job_id, progress=report, until=manifest.not_after, at_hand=at_hand)
         key, cached = await self._job_key(connection, outcome, owner, report)
-        async with self._downloads:
+        async with self._session.turns("download", TRANSFERS):
             outcome = replace(outcome, manifest=await self._private.of_result(connection, outcome, key, owner.identity))
             if is_held(outcome.statement) and not only_log:
                 result = await fetch_held(copy, outcome, key, to_verify(message).decisions, owner, from_cache=cached)

@@ -21,12 +21,13 @@ from keyquorum_runtime.rpc.claimed import ignored
 __all__ = ["NewestEpoch", "OutdatedError"]
 
 T = TypeVar("T")
+_NOT_NEWEST = "its epoch was not confirmed as the newest"
 _CANCEL_SECONDS = 5.0
 _LAST_CALL_SECONDS = 5.0
 
 
 class OutdatedError(Exception):
-    """The custodians, their rule or the newest epoch have changed during a submit. It must begin again."""
+    """A submit must begin again: the custodians or the newest epoch have changed, or a shared part is gone."""
 
     def __init__(self, error: StateError) -> None:
         super().__init__(error)
@@ -74,7 +75,7 @@ class NewestEpoch:
                 if await self._is_confirmed(assumed) and error.reason is not Reason.KEY_STATE:
                     raise
             self._assumed = None
-            await self._cancel_job()
+            await self.cancel_job(_NOT_NEWEST)
         return await submit(await self._answer)
 
     def note_job(self, job_id: str) -> bool:
@@ -96,7 +97,7 @@ class NewestEpoch:
         try:
             await self._session.require_unchanged(self._roster, record.key_id, record.epoch)
         except StateError as error:
-            await self._cancel_job()
+            await self.cancel_job(_NOT_NEWEST)
             raise OutdatedError(error) from None
 
     async def _end_if_unconfirmed(self, limit: asyncio.Timeout, assumed: KeyRecord) -> None:
@@ -114,8 +115,14 @@ class NewestEpoch:
         same_roster = self._session.profile.roster.digest == self._roster.digest
         return same_roster and (newest.certificate_sha256, newest.state) == (assumed.certificate_sha256, "active")
 
-    async def _cancel_job(self) -> None:
-        if self._job:
-            request = pb.CancelJobRequest(job_id=self._job, why="its epoch was not confirmed as the newest")
+    def keep_job(self) -> None:
+        """From now on, :meth:`cancel_job` leaves the job alone."""
+        self._job = ""
+
+    async def cancel_job(self, why: str) -> None:
+        """Cancel the job that was handed in, if the coordinator answers at once."""
+        job, self._job = self._job, ""
+        if job:
+            request = pb.CancelJobRequest(job_id=job, why=why)
             with suppress(KeyquorumError):  # without an opening, the job never runs, and soon expires
                 ignored(await self._connection.once(self._connection.jobs.Cancel, request, timeout=_CANCEL_SECONDS))

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.progress import silent
 from keyquorum.jobs.job import Job
-from keyquorum.jobs.outcomes.verify import VerifiedOutcome
+from keyquorum.jobs.outcomes.verify import OpenedJob, VerifiedOutcome
 from keyquorum.jobs.transfer import download
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import DerivedKey
@@ -62,7 +62,7 @@ class PrivateParts:
         return replace(job, manifest=self._whole(job.id, job.signed, identity))
 
     async def of_result(
-        self, connection: Connection, outcome: VerifiedOutcome, key: DerivedKey, identity: Identity
+        self, connection: Connection, outcome: VerifiedOutcome | OpenedJob, key: DerivedKey, identity: Identity
     ) -> Manifest:
         """The whole manifest. If this machine lacks the private part, it reads the beginning of the bundle."""
         job, manifest = outcome.binding.job_id, outcome.manifest
@@ -96,7 +96,7 @@ class _Enough(Exception):  # noqa: N818 - not an error
     pass
 
 
-async def _head_of_bundle(connection: Connection, outcome: VerifiedOutcome) -> bytes:
+async def _head_of_bundle(connection: Connection, outcome: VerifiedOutcome | OpenedJob) -> bytes:
     head, opening = bytearray(), outcome.opening
 
     async def take(data: bytes) -> None:

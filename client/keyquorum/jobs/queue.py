@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import unicodedata
-from typing import NoReturn
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.connection import Connection
@@ -14,9 +13,9 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts, to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, to_verify
 
-__all__ = ["list_jobs", "priority_of", "require_name", "require_priority"]
+__all__ = ["list_jobs", "priority_of", "require_kept", "too_old"]
 
 _PAGE = 1000
 _MOST_SEARCHED = 100_000  # a coordinator could list jobs without end
@@ -29,21 +28,15 @@ def priority_of(value: int) -> int:
     return int(value)
 
 
-async def require_priority(connection: Connection, accepted: Claimed[pb.Job], priority: int) -> None:
-    """Cancel the job and raise ``UNSUPPORTED`` if the coordinator has ignored its priority."""
-    if hint(accepted).priority != priority:
-        await _take_back(connection, accepted, "priorities")
-
-
-async def require_name(connection: Connection, accepted: Claimed[pb.Job], sealed_name: bytes) -> None:
-    """Cancel the job and raise ``UNSUPPORTED`` if the coordinator has not stored its name."""
-    if sealed_name and hint(accepted).sealed_name != sealed_name:
-        await _take_back(connection, accepted, "names of jobs")
-
-
-async def _take_back(connection: Connection, accepted: Claimed[pb.Job], what: str) -> NoReturn:
-    ignored(await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=hint(accepted).job_id)))
-    raise _too_old(what)
+def require_kept(request: pb.SubmitRequest, accepted: Claimed[pb.Job]) -> None:
+    """Raises ``UNSUPPORTED`` if the coordinator has ignored a part of the request."""
+    job = hint(accepted)
+    if job.priority != request.priority:
+        raise too_old("priorities")
+    if request.sealed_name and job.sealed_name != request.sealed_name:
+        raise too_old("names of jobs")
+    if request.idempotency_mac and job.idempotency_mac != request.idempotency_mac:
+        raise too_old("idempotency keys")
 
 
 async def list_jobs(
@@ -66,7 +59,7 @@ async def list_jobs(
         wanted = _PAGE if words else min(_PAGE, missing)
         page = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=wanted, after=after, paged=True))
         if after and not hint(page).HasField("more"):
-            raise _too_old("lists in pages")
+            raise too_old("lists in pages")
         messages = parts(page, lambda each: each.jobs)[:wanted]
         for each in messages:
             after = hint(each).job_id
@@ -118,7 +111,8 @@ def _too_many(after: str) -> KeyquorumError:
     )
 
 
-def _too_old(what: str) -> UnavailableError:
+def too_old(what: str) -> UnavailableError:
+    """The error for a feature that the coordinator lacks."""
     return UnavailableError(
         Reason.UNSUPPORTED,
         f"the coordinator runs an older release that does not support {what}",

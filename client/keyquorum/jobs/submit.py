@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 
@@ -210,10 +210,11 @@ async def send(
     confirmed: bool,
     candidates: tuple[Candidate, ...] = (),
     small_bytes: int = 0,
+    committing: Callable[[], None] = lambda: None,
 ) -> Job:
     """Encrypt and upload the folder, then sign the opening, which lets the job run.
 
-    A bundle of at most ``small_bytes`` goes with the opening."""
+    A bundle of at most ``small_bytes`` goes with the opening. ``committing`` is called before that is sent."""
     job, until = prepared.binding.job_id, prepared.manifest.not_after
     whole = prepared.whole or prepared.manifest
     folder, subjects = prepared.bundle(*await apart.send(connection, job, whole, progress))
@@ -229,6 +230,7 @@ async def send(
         )
         request = pb.CommitRequest(job_id=job, opening=opening.sign(owner.identity), bundle=enclosed)
         waits = waiting(Stage.UPLOAD, bundle.size, progress)
+        committing()
         return await connection.unary(connection.jobs.Commit, request, waits=waits)
 
     with contextlib.closing(EncryptedFolder(folder, subjects, job, key.purpose_key("bundle"), progress)) as bundle:

@@ -28,6 +28,13 @@ class SubmittedJob:
     """The reason why the key is not confirmed. A text for people."""
     missing: tuple[str, ...] = ()
     """Custodians whose answers could have confirmed the key."""
+    repeated: bool = False
+    """Whether an earlier submit with the same idempotency key has made the job. No custodian was asked then."""
+
+    @staticmethod
+    def unasked(job: Job, *, repeated: bool = False) -> SubmittedJob:
+        """For a job whose key did not come from custodians in this call."""
+        return SubmittedJob(job, (), (), (), {}, confirmed=True, repeated=repeated)
 
     def __repr__(self) -> str:
         return f"SubmittedJob({self.id}, {self.state}, key {'confirmed' if self.confirmed else 'not confirmed'})"
@@ -52,4 +59,5 @@ class SubmittedJob:
             "refused": dict(self.refused),
             "confirmed": self.confirmed,
             "missing": list(self.missing),
+            "repeated": self.repeated,
         }

@@ -18,7 +18,7 @@ import grpc
 import grpc.aio
 
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.cluster.progress import WAITING, Progress, ProgressCallback, Stage
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.transfer import Pieces, Transfer
@@ -50,7 +50,7 @@ def waiting(stage: Stage, total: int, progress: ProgressCallback) -> Callable[[K
 
     def report(error: KeyquorumError) -> None:
         why = f"{error.message}: {error.actual}" if error.actual else error.message
-        progress(Progress(stage, 0, total, f"waiting to try again: {error.reason}: {why}"))
+        progress(Progress(stage, 0, total, f"{WAITING} to try again: {error.reason}: {why}"))
 
     return report
 

@@ -8,6 +8,8 @@ MODULES: Final = {
     "keyquorum._operator_methods": "keyquorum.cluster.session",
     "keyquorum.arguments": "keyquorum.cluster.arguments",
     "keyquorum.audit": "keyquorum.admin.audit",
+    "keyquorum.functions.program": "keyquorum.calls.program",
+    "keyquorum.functions.values": "keyquorum.calls.values",
     "keyquorum.cli.attest": "keyquorum.cli.hardware.attest",
     "keyquorum.cli.audit": "keyquorum.cli.auditors.audit",
     "keyquorum.cli.ceremony": "keyquorum.cli.operators.ceremony",

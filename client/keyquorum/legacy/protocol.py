@@ -61,6 +61,8 @@ class Protocol(NamedTuple):
     """Whether an opening can name the other keys that lying custodians may have caused."""
     short_calls: bool = True
     """Whether one call submits a job and asks for its key, and one waits for a job and fetches its result."""
+    job_names: bool = True
+    """Whether every coordinator keeps the names of jobs."""
     threshold_ceremonies: tuple[str, ...] = ("destroy",)
     """The kinds of ceremony that always need as many operators as a new roster."""
     no_statement: str = "no quorum of custodians agrees on it"
@@ -92,6 +94,7 @@ _OLDER: Final = Protocol(
     attachments_apart=False,
     candidates=False,
     short_calls=False,
+    job_names=False,
     threshold_ceremonies=("destroy", "replace"),
     no_statement="the roster names no oldest release",
 )

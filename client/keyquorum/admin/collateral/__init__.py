@@ -2,6 +2,7 @@
 
 - ``delivery``: gets the workers' needs from the coordinator, and gives it the bundles
 - ``refresh``: one round: fetches what is due, and signs bundles
+- ``issuer_keys``: fetches and signs the keys of one issuer of workloads' tokens
 - ``vendors``: asks AMD, Intel and NVIDIA for one file, and verifies it
 - ``web``: HTTP within the vendors' rate limits
 - ``folder``: the settings and files on disk

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,13 +16,13 @@ from keyquorum.admin.inbox.items import OperatorView
 from keyquorum.admin.operators.ceremonies import Ceremonies, CeremonyRecord, approval_step
 from keyquorum.admin.operators.lineage import is_too_late
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.admin.status.health import KeyHealth
+from keyquorum.admin.status.health import KeyHealth, awaited_approvals
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.held_epochs import held_epochs
 from keyquorum.cluster.keys import all_as_stated, get_key
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.progress import APPROVAL, Progress
-from keyquorum.cluster.report import Needs
+from keyquorum.cluster.report import Needs, review_steps
 from keyquorum.data.uses import some_of
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -160,7 +159,7 @@ class Completion:
             first.setdefault(step.key_id, step)
         # The coordinator could withhold statements, so that the status lacks keys, and nothing seems left to do.
         if late := _late(status, roster):
-            return f"not serving with this roster yet: {', '.join(late)}"
+            return ".\n  ".join([_not_serving(late), *_asked_admins(status)])
         if not first and (hidden := _hidden(status)):
             return f"custodians hold keys that the coordinator does not list: {some_of(hidden)}"
         if not first and not self._failed and status.verified:
@@ -239,7 +238,7 @@ class Completion:
                 return error.message
             raise
         if late := _late(status, newest.roster):
-            waits = [f"not serving with this roster yet: {', '.join(late)}"]
+            waits = [_not_serving(late)]
         elif undecided:
             waits = [f"the custodians' decision on {', '.join(each.title for each in undecided)}"]
         elif doubted:
@@ -250,8 +249,7 @@ class Completion:
             return ""
         reviewing = {name for each in outcomes.values() for name, why in each.missing.items() if why == HELD_BACK}
         if reviewing:
-            waits.append(f"The admins of {', '.join(sorted(reviewing))} run: keyquorum-custodian review --dir DIR")
-            waits.append("If it shows nothing, `keyquorum-custodian status` says what is missing")
+            waits += review_steps(reviewing)
         return ".\n  ".join([*waits, *_asked_admins(status)])
 
     # -- keys ----------------------------------------------------------------------------------------------------------
@@ -368,6 +366,10 @@ def _late(status: ClusterStatus, roster: Roster) -> list[str]:
     return late if status.roster_pinned else [*late, "the coordinator"]
 
 
+def _not_serving(late: list[str]) -> str:
+    return f"not serving with this roster yet: {', '.join(late)} (`keyquorum cluster status` shows why)"
+
+
 def _hidden(status: ClusterStatus) -> list[str]:
     """The keys that have no active epoch that a quorum states, although custodians hold an epoch that the status lacks.
 
@@ -400,12 +402,10 @@ async def _unready(status: ClusterStatus, connection: Connection, profile: Profi
 
 def _asked_admins(status: ClusterStatus) -> Iterator[str]:
     for each in status.custodians:
-        for warning in each.ledger_warnings:
-            # A liar could put any command into its warning, and the operator would pass it on.
-            if asked := re.search(rf"{_APPROVE} [0-9a-f]{{32}}\b", warning):
-                # A custodian that waits for an approval may state nothing, so the hint stays.
-                source = "" if each.verified else " (by the coordinator's word)"
-                yield f"The admin of {each.custodian} runs: {asked[0]} --dir DIR{source}"
+        # A custodian that waits for an approval may state nothing, so the hint stays.
+        source = "" if each.verified else " (by the coordinator's word)"
+        for command in awaited_approvals(each.ledger_warnings):
+            yield f"The admin of {each.custodian} runs: {command} --dir DIR{source}"
 
 
 def _of_ceremony(record: CeremonyRecord) -> str:

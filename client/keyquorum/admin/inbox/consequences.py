@@ -21,6 +21,8 @@ _MOVE: Final = {
     "data": _REWRAP,
     "files": _REWRAP,
     "grant": _REWRAP,
+    "secrets": "When the key has its next epoch, the program that stores them rewraps them, or their owner runs"
+    " `keyquorum secret rewrap`",
     "service": f"{_REWRAP}, and the service's owner `keyquorum service update`",
     "job": "A job keeps its epoch until it ends",
 }

@@ -6,7 +6,6 @@ import os
 import threading
 import time
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
@@ -36,7 +35,7 @@ from keyquorum_core.joining.documents import (
     read_members,
     read_refusal,
 )
-from keyquorum_core.joining.register import MAX_AHEAD, Register, peek_item
+from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
@@ -279,7 +278,7 @@ class Inbox:
             documents = (*known.chain, *known.proposals, *known.accepted.values())
             for item in (*(each.envelope for each in documents), *(each.encode() for each in known.admitted())):
                 if item not in member.shown:
-                    self._restore(item)
+                    member.restore(item)
             self._restore_refusals(known)
             if not self.profile.exists():
                 known = update_profile(member, self.profile)
@@ -292,35 +291,16 @@ class Inbox:
     tray = view
     """The name of :meth:`view` in release 0.2."""
 
-    def _board_has(self, document: Document) -> bool:
-        """Whether the last look has shown this document, with any signatures."""
-        shown = self._member.shown
-        if document.envelope in shown:
-            return True
-        for item in shown:
-            with suppress(KeyquorumError):
-                if peek_item(item).digest == document.digest:
-                    return True
-        return False
-
     def _restore_refusals(self, known: Register) -> None:
         """A refused request can return to a board that has lost its refusal."""
         for digest in known.requests.keys() - known.members().values():
             refusal = self._member.memory.get(f"refusal {digest}")
             if refusal and self.request.name not in known.refusals(digest):
-                self._restore(refusal)
+                self._member.restore(refusal)
 
-    def _restore(self, item: bytes) -> None:
-        try:
-            self._member.board.post(item)
-        except KeyquorumError as error:
-            # An item that is outdated, or has no room, must not close the inbox.
-            if not isinstance(error, StateError) and error.reason not in (Reason.QUOTA, Reason.TOO_LARGE):
-                raise
-
-    def _will_await(self, documents: Iterable[Document]) -> None:
+    def _will_await(self, documents: Iterable[Document | Item]) -> None:
         """The caller waits for these documents and shows their outcomes, so views do not warn of them."""
-        self._awaited = frozenset(each.digest for each in documents)
+        self._awaited |= {each.digest for each in documents}
 
     def _ask_custodians(self, known: Register) -> dict[str, Document] | None:
         """The ledger's newest changes. One command looks at the board many times, so an answer is kept briefly."""

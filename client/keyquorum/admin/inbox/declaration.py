@@ -45,7 +45,7 @@ class Declaration:
     """The addresses of the custodians that have moved."""
     log_url: str | None = None
     issuers: Mapping[str, object] | None = None
-    """For each issuer of workloads' tokens: its ``url``, and its ``keys`` or the path of a file with them."""
+    """For each issuer of workloads' tokens: its ``url``, and its ``keys`` or ``fetcher``. Both can be paths."""
 
 
 def read_declaration(data: bytes) -> Declaration:

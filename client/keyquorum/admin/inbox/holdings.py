@@ -35,8 +35,8 @@ __all__ = ["Holding", "Holdings", "collect", "holds_of", "status_now"]
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """A stored data set (``data``), a ``grant``, a ``service``, an unfinished ``job``, or an owner's ``files`` under
-    one epoch."""
+    """A stored data set (``data``), a ``grant``, a ``service``, an unfinished ``job``, or an owner's ``files`` or
+    small ``secrets`` under one epoch."""
 
     kind: str
     id: str
@@ -124,6 +124,9 @@ def _things(prospects: list[Prospect], uses: Iterable[pb.Use], dependents: Itera
         if (files := each.data_files - in_store[each.key_id, each.epoch, each.owner]) > 0:
             label = f"{files} registered file{'s' * (files > 1)} of {each.owner} ({each.key_id} epoch {each.epoch})"
             yield Holding("files", "", label, (each.owner,), each.key_id, (each.epoch,))
+        if each.secrets:
+            label = f"small secrets of {each.owner} ({each.key_id} epoch {each.epoch})"
+            yield Holding("secrets", "", label, (each.owner,), each.key_id, (each.epoch,))
 
 
 def _of_prospect(prospect: Prospect, sets: Mapping[str, Prospect]) -> Holding:

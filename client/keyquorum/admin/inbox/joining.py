@@ -95,11 +95,18 @@ def require_not_removed(member: Member, register: Register) -> None:
         )
 
 
-def catch_up(profile: Path) -> None:
-    """Gives a profile that has joined the newest roster from the board. Raises :class:`KeyquorumError`."""
+def catch_up(profile: Path) -> bool:
+    """Gives a profile that has joined the newest roster from the board. Raises :class:`KeyquorumError`.
+
+    An operator's profile also follows a roster that never reached the board, and is useless until the custodians have
+    it. So this sends such a roster again, and returns whether it did."""
     member = Member(profile.parent, seconds=3)
     member.look()
-    update_profile(member, profile)
+    chain = update_profile(member, profile).chain
+    if member.request.role != "operator" or not chain or member.sees(chain[-1]):
+        return False
+    taken = [member.restore(roster.envelope) for roster in chain if not member.sees(roster)]
+    return taken[-1]
 
 
 def _write_profile(member: Member, profile: Path, register: Register) -> None:

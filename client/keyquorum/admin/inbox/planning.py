@@ -21,7 +21,9 @@ from keyquorum.admin.operators.revocations import body_after_void
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.attestation.inventory import INVENTORY
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding import jcs
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document
@@ -278,7 +280,10 @@ def _bodies(
             "`keyquorum revoke hardware` for the unwanted machine, and list that one under a new name without words.",
         )
     if declared.issuers is not None:
-        yield "issuers", {name: _issuer(name, each, folder) for name, each in declared.issuers.items()}
+        issuers = {name: _issuer(name, each, folder) for name, each in declared.issuers.items()}
+        if any("fetcher" in each for each in issuers.values()):
+            _require_fetchers_known(view.register.roster)
+        yield "issuers", issuers
     members = _members(declared, requests, view.members())
     _require_own_drill_identity(view.register.admitted("coordinator", "owner", members=members))
     view.require_one_name_each(members)
@@ -352,7 +357,20 @@ def _issuer(name: str, given: object, folder: Path) -> dict[str, object]:
     entry = Fields(given, f"issuer {name}").rest()
     if isinstance(path := entry.get("keys"), str):
         entry["keys"] = Fields(loads(read_bytes(folder / path, f"the keys of issuer {name}"), path), path).raw("keys")
+    if isinstance(path := entry.get("fetcher"), str) and not SHA256_HEX.fullmatch(path):
+        public = Fields(loads(read_bytes(folder / path, f"the fetcher of issuer {name}"), path), path)
+        entry["fetcher"] = PublicIdentity.from_bytes(public.base64("identity")).fingerprint
     return entry
+
+
+def _require_fetchers_known(roster: Roster | None) -> None:
+    """A node of release 0.3 cannot read such a list, and would refuse the workloads of all issuers."""
+    if roster is not None and not roster.is_at_least("0.4"):
+        raise StateError(
+            Reason.UNSUPPORTED,
+            "an issuer's fetcher needs the oldest release 0.4",
+            next_step="Raise the oldest release first: see docs/guides/operator/upgrading.md.",
+        )
 
 
 def _members(declared: Declaration, requests: list[JoinRequest], listed: Mapping[str, str]) -> dict[str, str]:

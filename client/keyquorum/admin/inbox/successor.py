@@ -138,7 +138,7 @@ class Admission:
     def advance(self) -> str:
         """Does what this operator can do now. Returns what is still awaited: nothing at the end."""
         view = self._inbox.view()
-        if not self._inbox._board_has(view.register.chain[-1]):
+        if not self._inbox._member.sees(view.register.chain[-1]):
             return "the coordinator's admin must run `keyquorum-coordinator trust` with your words"
         if documents := documents_for(self._request, view, int(time.time())):
             return self._sign(documents, view)
@@ -152,8 +152,8 @@ class Admission:
         in_ledger = view.in_ledger or {}
         # The operators' folders can lack the newest policy or list, and the coordinator has only what they gave it.
         for document in in_ledger.values():
-            if not self._inbox._board_has(document):
-                self._inbox._restore(document.envelope)
+            if not self._inbox._member.sees(document):
+                self._inbox._member.restore(document.envelope)
         if MEMBERS not in in_ledger or not _lists(in_ledger[MEMBERS], self._request):
             return "the custodians' admins must run `keyquorum-custodian join` with the link"
         return ""

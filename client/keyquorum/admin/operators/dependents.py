@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
 from keyquorum.cluster.connection import Connection
+from keyquorum_core.encoding.names import KEY_ID
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.rpc.claimed import shown
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
-__all__ = ["Dependent", "list_dependents"]
+__all__ = ["Dependent", "list_dependents", "steps_to_move"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +29,15 @@ class Dependent:
     """The names of the first 20 of these files that are in the coordinator's store."""
     services: tuple[str, ...] = ()
     """The name of each service among these files."""
+    secrets: int = 0
+    """How many of the files are names of small secrets, such as the keys of a gateway."""
+    known_names: tuple[str, ...] = ()
+    """Names that the owner may have used for small secrets, under any epoch. Only one of its entries has them."""
 
     @property
     def data_files(self) -> int:
-        """How many of the files are no services."""
-        return max(0, self.files - len(self.services))
+        """How many of the files are neither services nor small secrets."""
+        return max(0, self.files - len(self.services) - self.secrets)
 
     def __str__(self) -> str:
         files = self.data_files
@@ -41,6 +47,8 @@ class Dependent:
         if names := list(dict.fromkeys(self.services)):
             more = f" and {len(names) - 5} more" if len(names) > 5 else ""
             found.append(f"service{'s' if len(names) > 1 else ''} {', '.join(names[:5])}{more} of {self.owner}")
+        if self.secrets:
+            found.append(f"small secrets of {self.owner} under {self.secrets} name{'s' if self.secrets != 1 else ''}")
         if self.keep_until:
             found.append(f"{self.owner} asks to keep it until {utc(self.keep_until)} UTC")
         return "; ".join(found)
@@ -48,6 +56,24 @@ class Dependent:
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
         return asdict(self)
+
+
+def steps_to_move(dependents: Sequence[Dependent]) -> str:
+    """The commands with which owners end these needs of one epoch."""
+    steps = []
+    services = any(each.services for each in dependents)
+    with_secrets = next((each for each in dependents if each.secrets), None)
+    if any(each.data_files for each in dependents) or not (services or with_secrets):
+        steps.append("`keyquorum data rewrap`")
+    if services:
+        steps.append("`keyquorum service update DIR` (or `service revoke`)")
+    if with_secrets is not None:
+        options = f"--key {with_secrets.key_id} --all-names"
+        steps.append(
+            "the rewrap of the program that stores their small secrets (or `keyquorum secret rewrap`), then"
+            f" `keyquorum secret oldest {with_secrets.epoch + 1} {options}` and `keyquorum secret release {options}`"
+        )
+    return " and ".join(steps)
 
 
 async def list_dependents(
@@ -65,6 +91,8 @@ async def list_dependents(
             min(each.keep_until, LAST_SECOND) if each.keep_until > now else 0,
             tuple(name[:64] for name in each.data_sets[:20]),
             tuple(name[:64] for name in each.services[:1000]),
+            min(each.secrets, each.files),
+            tuple(filter(KEY_ID.fullmatch, each.known_names[:256])),
         )
         for each in answer.dependents
         if each.files or each.keep_until > now

@@ -16,7 +16,7 @@ from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.backups import BackupHealth, backup_health
 from keyquorum.admin.status.clocks import clock_findings
 from keyquorum.admin.status.ends import calendar_of
-from keyquorum.admin.status.findings import Finding, find, outlook_findings
+from keyquorum.admin.status.findings import Finding, find, outlook_findings, quota_findings, stock_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
 from keyquorum.admin.status.keys import import_is_due, known_to_have_ended, unconfirmed_older
 from keyquorum.admin.status.prospects import Judged, ask, judge, prospect_findings
@@ -123,8 +123,12 @@ class ClusterStatus:
         needed = [key for key in self.keys if key.active and not key.canary]
         if not self.quorum_reachable or not all(key.survival is not None and key.survival.quorum for key in needed):
             return "NO QUORUM"
-        idle = {key.key_id for key in needed} & {each.about for each in self.findings if each.critical}
-        return "A KEY TAKES NO NEW WORK" if idle else "SOMETHING CANNOT BE RELEASED"
+        critical = {each.about for each in self.findings if each.critical}
+        if critical & {key.key_id for key in needed}:
+            return "A KEY TAKES NO NEW WORK"
+        if critical and critical <= {"lost", "rebuilding"}:
+            return "THE COORDINATOR IS REBUILDING" if "rebuilding" in critical else "THE COORDINATOR HAS LOST DATA"
+        return "SOMETHING CANNOT BE RELEASED"
 
     @property
     def canaries(self) -> list[str]:
@@ -286,6 +290,8 @@ async def cluster_status(
             if message.refuses_jobs
             else []
         ),
+        *quota_findings(message.quotas),
+        *(() if stated is None else stock_findings(custodians, keys, profile.quorum)),
         *prospect_findings(judged.prospects, now),
         *outlook_findings(custodians, others, profile.quorum, now, message.quarantined[:100]),
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from keyquorum.admin.operators.dependents import Dependent
+from keyquorum.admin.operators.dependents import Dependent, steps_to_move
 from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
@@ -31,10 +31,7 @@ def erasure_warning(due: int, dependents: Sequence[Dependent], now: int) -> str:
     needs = "; ".join(map(str, dependents[:_NAMED]))
     if len(dependents) > _NAMED:
         needs += f"; {len(dependents) - _NAMED} more owners"
-    services = any(each.services for each in dependents)
-    commands = ["`keyquorum data rewrap`"] if not services or any(each.data_files for each in dependents) else []
-    commands += ["`keyquorum service update DIR` (or `service revoke`)"] if services else []
-    step = f"Owners run {' and '.join(commands)}"
+    step = f"Owners run {steps_to_move(dependents)}"
     if now < due:
         return f"should be erased on {date}, but stays while needed: {needs}. {step}"
     return (

@@ -16,16 +16,19 @@ from keyquorum.admin.status.health import (
     RosterHealth,
 )
 from keyquorum.cluster.files.known_keys import Unconfirmed
+from keyquorum_core.agreement import confirms
 from keyquorum_core.quorum import Quorum
+from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.timestamps import duration, utc
 from keyquorum_runtime.tls.expiry import Expiry
 
-__all__ = ["Finding", "find", "idle_findings", "key_findings", "outlook_findings"]
+__all__ = ["Finding", "find", "idle_findings", "key_findings", "outlook_findings", "quota_findings", "stock_findings"]
 
 _LEDGER_WARNING = 300  # by default, custodians stop releasing keys when a quorum's cosignatures are 600 s old
 _ROTATION_WARNING = 3600
 _NAMED_DELEGATIONS = 8
+_NAMED_QUOTAS = 256
 _REPORTED_ELSEWHERE = ("collateral", "rotation", "erasure", "waiting", "grant", "service")
 """The kinds of ends whose findings say more than the calendar: what is missing, or what depends on them."""
 _UNAVAILABLE = ("lost", "rebuilding")
@@ -180,6 +183,34 @@ def outlook_findings(
         text = f"it is trusted by {', '.join(trusting)}, and protects nothing. Never use it with real data"
         signed = all(each.verified for each in custodians if each.trusts_development_hardware)
         yield Finding(False, "simulated hardware", text, verified=signed)
+
+
+def quota_findings(uses: Sequence[pb.QuotaUse]) -> Iterator[Finding]:
+    """The owners that have used half of their quota, as the coordinator reports it."""
+    for use in uses[:_NAMED_QUOTAS]:
+        is_used_up = use.used >= use.limit
+        yield Finding(
+            is_used_up,
+            f"quota of {use.owner[:64]}",
+            f"{use.used:,} of {use.limit:,} releases in the last hour{', so it gets no keys' if is_used_up else ''}."
+            " Applications can set `reuse`, or the custodians' admins raise releases_per_owner_per_hour",
+        )
+
+
+def stock_findings(
+    custodians: Sequence[CustodianHealth], keys: Sequence[KeyHealth], quorum: Quorum
+) -> Iterator[Finding]:
+    """A warning while the custodians that serve can decrypt small secrets, but cannot confirm a new slot."""
+    serving = [each.custodian for each in custodians if each.serving]
+    away = [each.custodian for each in custodians if not each.serving]
+    has_keys = any(key.active and not key.canary for key in keys)
+    if has_keys and away and quorum.is_qualified(serving) and not confirms(quorum, quorum.mask(serving)):
+        yield Finding(
+            False,
+            "small secrets",
+            f"without {', '.join(away)}, only gateways and programs with a stock can encrypt. A new identity, name or"
+            " key has none, and a rotation ends them all",
+        )
 
 
 def key_findings(key: KeyHealth) -> Iterator[Finding]:

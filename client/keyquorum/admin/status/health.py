@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 
 from keyquorum.cluster.keys import KeyRecord
@@ -22,6 +23,7 @@ __all__ = [
     "LedgerHealth",
     "OperatorRecovery",
     "RosterHealth",
+    "awaited_approvals",
     "custodian_health",
 ]
 
@@ -194,6 +196,13 @@ def _recovery(described: custodian_pb2.DescribeResponse) -> OperatorRecovery:
     )
 
 
+def awaited_approvals(warnings: Iterable[str]) -> list[str]:
+    """The commands that a custodian's warnings ask its admin to run."""
+    # A liar could put any command into its warning, and the operator would pass it on.
+    asked = (re.search(r"keyquorum-custodian approve [0-9a-f]{32}\b", each) for each in warnings)
+    return [each[0] for each in asked if each]
+
+
 def _why(said: pb.CustodianStatus, now: int) -> str:
     fresh = said.HasField("described") and now - said.described_at <= _FRESH_SECONDS
     if said.described.sealed and fresh:
@@ -206,6 +215,8 @@ def _why(said: pb.CustodianStatus, now: int) -> str:
         return f"no report for {duration(now - said.described_at)}" if said.described_at else "no report yet"
     if said.described.ledger_alarms:
         return "stopped by a ledger alarm"
+    if said.described.restored and awaited_approvals(said.described.ledger_warnings[:8]):
+        return "restored from a backup, and waits for its admin's approval"
     if said.described.restored:
         return "restored from a backup, and still needs testimonies"
     if said.described.waits_for:

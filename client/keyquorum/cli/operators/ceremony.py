@@ -242,6 +242,8 @@ def destroy(
 
 def _confirm(client: Client, key: str, epoch: int, *, ask: bool, force: bool) -> None:
     """Says what is lost with an epoch, and asks whether to destroy it."""
+    from keyquorum.admin.operators.dependents import steps_to_move
+
     if ask and not sys.stdin.isatty():
         raise RefusedError(
             Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
@@ -254,12 +256,12 @@ def _confirm(client: Client, key: str, epoch: int, *, ask: bool, force: bool) ->
         raise RefusedError(
             Reason.STATE,
             f"epoch {epoch} of key {key} is still needed, so nothing was ordered",
-            next_step="Let the owners run `keyquorum data rewrap` and `keyquorum service update`. Or use --force.",
+            next_step=f"Let the owners run {steps_to_move(needed)}. Or use --force.",
         )
     if dependents is None:
-        output.note("The cluster cannot say which files depend on this epoch.")
+        output.note("The cluster cannot say what depends on this epoch.")
     elif not needed:
-        output.note("No files are registered under this epoch. Owners may have others.")
+        output.note("No files or small secrets are registered under this epoch. Owners may have others.")
     if ask:
         typer.confirm(
             f"Data encrypted with {key} epoch {epoch} can never be decrypted again. Destroy the epoch?",

@@ -26,7 +26,7 @@ from keyquorum.cli.ui.durations import duration
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError, printable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from keyquorum.admin.inbox import Inbox
     from keyquorum.admin.inbox.completion import Completion, KeyStep
@@ -218,7 +218,7 @@ def _unconfirmed(
 
 
 def _unchanged(
-    inbox: Inbox, view: OperatorView, planned: Iterable[Document], *, quiet: bool = False
+    inbox: Inbox, view: OperatorView, planned: Sequence[Document], *, quiet: bool = False
 ) -> Confirmation | None:
     """Proves the documents that the plan leaves alone. A stale quorum could hide a newer one, and the board a newer
     roster. None if there are none, or if the ledger decides nothing."""
@@ -238,11 +238,14 @@ def _unchanged(
         output.note(f"WARNING: a list of revocations names {each.title}, and this plan does not replace it.")
     # A stale quorum could also hide the first document of a kind.
     outcomes = inbox.outcomes(compared, absent=sorted(SLOTS.keys() - slots - changing))
+    replaced = _replaced(view.register.roster, planned)
     titles: dict[str, list[str]] = {}  # one absent custodian affects all documents in the same way
     for digest, found in outcomes.items():
         if digest in compared and not (quiet or Needs.EVERYONE.is_met_by(found)):
             age = f" No later one was decided before {utc(found.as_of)} UTC." if found.as_of else ""
-            titles.setdefault(f"{', '.join(sorted(found.missing))}.{age}", []).append(compared[digest].title)
+            is_expected = Needs.DECISION.is_met_by(found) and found.missing.keys() <= replaced
+            why = " That is expected, because this plan replaces their keys." if is_expected else ""
+            titles.setdefault(f"{', '.join(sorted(found.missing))}.{age}{why}", []).append(compared[digest].title)
     for who, some in titles.items():
         output.note(f"NOT CONFIRMED: {', '.join(some)} may not be the version in force. Not stated by: {who}")
     # The notes above name the custodians that are only away.
@@ -250,6 +253,12 @@ def _unchanged(
     if doubted and not quiet:
         output.note(f"NOT CONFIRMED: the ledger may have documents that this plan has not seen: {', '.join(doubted)}.")
     return weakest(*outcomes.values()) if outcomes else None
+
+
+def _replaced(before: Roster, planned: Iterable[Document]) -> set[str]:
+    """The custodians that a planned roster names with other keys."""
+    after = [custodian for each in planned if each.kind == "roster" for custodian in each.roster.custodians]
+    return {new.id for new in after for old in before.custodians if new.id == old.id and not new.has_keys_of(old)}
 
 
 def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:

@@ -1,4 +1,4 @@
-"""``keyquorum collateral``: fetches the vendors' certificates and lists, for machines without a network."""
+"""``keyquorum collateral``: fetches the vendors' files and the issuers' keys, for machines without a network."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from keyquorum_core.errors import KeyquorumError
 if TYPE_CHECKING:
     from keyquorum.admin.collateral.refresh import Round
     from keyquorum_core.crypto.signing import Identity
+    from keyquorum_core.workloads import IssuerKeys
 
-__all__ = ["deliver", "refresh"]
+__all__ = ["deliver", "issuer", "refresh"]
 
 
 FolderArgument = Annotated[
@@ -127,3 +128,61 @@ def deliver(folder: FolderArgument, profile: output.ProfileOption = None, as_jso
         for name, problem in refused.items():
             output.note(f"{name}: {problem}")
     raise typer.Exit(bool(refused))
+
+
+def issuer(
+    name: Annotated[str, typer.Argument(help="The issuer's name in cluster.yaml.")],
+    url: Annotated[str, typer.Option(help="Its url in cluster.yaml.")],
+    keys: Annotated[
+        str | None,
+        typer.Option(metavar="URL_OR_FILE", help="Its key set. By default, OpenID Connect discovery finds it."),
+    ] = None,
+    every: Annotated[
+        str | None,
+        typer.Option(metavar="DURATION", help="Run as a service, with this pause between rounds, such as 5m."),
+    ] = None,
+    forget: Annotated[
+        bool,
+        typer.Option("--forget", help="Drop the keys that the issuer no longer publishes, once. Their jobs end."),
+    ] = False,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Fetch the keys of one issuer of workloads' tokens, sign them and deliver them.
+
+    The operators must have appointed this profile's identity as the issuer's fetcher. Delivered keys last three days.
+    A service tries again in its next round.
+    """
+    from keyquorum.admin.collateral.issuer_keys import refresh_issuer
+    from keyquorum.cli.ui.durations import duration
+    from keyquorum.cluster.files.keyfiles import unlock
+    from keyquorum.cluster.profile import load_profile
+
+    pause = duration(every or "never")
+    profile = output.needs_profile(profile)
+    principal = load_profile(profile).principal("operator")
+    signer = unlock(principal.key_file, "operator", principal.name, output.passphrase_source(passphrase_file)).identity
+    while True:
+        try:
+            key_set = asyncio.run(refresh_issuer(load_profile(profile), signer, name, url, keys, forget=forget))
+        except KeyquorumError as error:
+            if not pause:
+                raise
+            output.show_error(error, as_json=as_json)
+        else:
+            forget = False
+            _show_key_set(key_set, as_json)
+        if not pause:
+            return
+        sys.stdout.flush()
+        time.sleep(pause)
+
+
+def _show_key_set(key_set: IssuerKeys, as_json: bool) -> None:
+    retired = sum(bool(each.retired_at) for each in key_set.keys)
+    current = len(key_set.keys) - retired
+    if as_json:
+        output.emit({"issuer": key_set.issuer, "keys": current, "retired": retired, "expires_at": key_set.expires_at})
+    else:
+        output.line(f"issuer {key_set.issuer}: keys: {current}, retired: {retired}, delivered (the coordinator's word)")

@@ -248,7 +248,8 @@ def sign(
         if not items:
             output.line("The coordinator reports no documents that wait for you.")
         if not digests and add is None:
-            output.line(f"\nRead these words to a new member. They change with each roster:\n\n  {inbox.words}")
+            output.line("\nRead these words to a new member. Each operator has their own, new with each roster:")
+            output.line(f"\n  {inbox.words}")
 
 
 def _is_only_owner(profile: Path) -> bool:
@@ -287,6 +288,7 @@ def _decide(
         if show:  # before the prompt for the passphrase. Scripts read standard output
             item = inbox.item(digest)
             show_changes(item.title, item.digest, (*item.changes, *item.effects), err=True)
+            inbox._will_await([item])
             return inbox.sign(digest, words, may_replace=item.replaces_member)
         return inbox.sign(digest, words)
     return inbox.item(digest)
@@ -301,6 +303,7 @@ def _ask(inbox: Inbox, item: Item) -> None:
                 words = ",".join(typer.prompt(f"The words of {each}", err=True) for each in item.words_of)
             try:
                 if answer == "sign":
+                    inbox._will_await([item])
                     decided = inbox.sign(item.digest, words, may_replace=item.replaces_member)
                 else:
                     decided = _decide(inbox, item.digest, reason, "1d" if answer == "postpone" else None, words)
@@ -337,19 +340,16 @@ def show_state(item: Item, outcomes: dict[str, Confirmation], *, unchanged: bool
         f"{item.title}: {item.state}. {signed}." + (f" Signatures missing: {item.missing}." * bool(item.missing))
     )
     if item.digest in outcomes:
-        from keyquorum.cluster.report import Needs, in_words, left_open
+        from keyquorum.cluster.report import Needs, in_words, left_open, review_steps
         from keyquorum_core.changes.agreement import HELD_BACK
 
         again = " Ask again with `keyquorum sign --all`." * (not Needs.DECISION.is_met_by(outcomes[item.digest]))
         # A stale quorum could hide a later version.
         caveat = left_open(outcomes[item.digest]) if unchanged else ""
         output.detail(f"  It {in_words(outcomes[item.digest])}{caveat}.{again}")
-        if names := sorted(name for name, why in outcomes[item.digest].missing.items() if why == HELD_BACK):
-            output.line(f"  The admins of {', '.join(names)} run: keyquorum-custodian review --dir DIR")
-            if item.kind == "members":
-                output.line("  If nothing waits there, `keyquorum-custodian status` names the owners that it lacks.")
-            elif item.kind == "roster":
-                output.line("  They may only need some seconds. First ask again with `keyquorum sign --all`.")
+        if names := [name for name, why in outcomes[item.digest].missing.items() if why == HELD_BACK]:
+            for step in review_steps(names):
+                output.line(f"  {step}.")
     if item.revoked:
         output.line("  But a list of revocations names it. Check `keyquorum revoke list`, and replace it.")
     for each in item.refusals:

@@ -136,6 +136,8 @@ def show(
     Shows who certified each epoch and which custodians lack their seeds. With an operator's profile, also shows running
     and failed ceremonies.
     """
+    from keyquorum.data.uses import some_of
+
     with output.client_of(profile, passphrase_file) as client:
         epochs = client.key_epochs(key)
         dependents = dependents_of(client, key) or ()
@@ -168,6 +170,8 @@ def show(
     show_ceremonies(ceremonies)
     for each in epochs:
         warn_of_erasure(each, dependents)
+        if each.state == "active" and (needs := [str(one) for one in dependents if one.epoch == each.epoch]):
+            output.detail(f"Under epoch {each.epoch}: {some_of(needs)}.")
 
 
 def dependents_of(client: Client, key: str) -> tuple[Dependent, ...] | None:

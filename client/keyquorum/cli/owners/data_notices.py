@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -57,7 +58,10 @@ def deregister(
     digest: _Digests = None,
     everything: Annotated[
         bool,
-        typer.Option("--all", help="All files under your name, --key and --epoch, also those of earlier identities."),
+        typer.Option(
+            "--all",
+            help="All files under your name, --key and --epoch, also those of earlier identities. Not small secrets.",
+        ),
     ] = False,
     key: _Key = "",
     epoch: _Epoch = 0,
@@ -79,6 +83,8 @@ def deregister(
             _warn_of_erasure(client, *where, everything=everything, asks=everything and not yes and sys.stdin.isatty())
         for where, ids in grouped.items():
             client.data_deregister(*where, None if everything else ids)
+        if everything:
+            _note_secrets(client, key, epoch)
     _show("deregistered", grouped, counts, as_json)
 
 
@@ -119,6 +125,13 @@ def _warn_of_erasure(client: Client, key: str, epoch: int, *, everything: bool, 
     output.note(f"warning: key {key} epoch {epoch} can then be erased {when}. That loses {lost}.")
     if asks:
         typer.confirm("Deregister them?", abort=True, err=True)
+
+
+def _note_secrets(client: Client, key: str, epoch: int) -> None:
+    owner = client.profile.principal("owner").name
+    with suppress(KeyquorumError):  # the files are deregistered all the same
+        if any(each.secrets and (each.owner, each.epoch) == (owner, epoch) for each in client.key_dependents(key)):
+            output.note(f"Small secrets are left out, and keep the epoch. See `keyquorum secret epochs --key {key}`.")
 
 
 def _named(

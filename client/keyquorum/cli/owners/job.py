@@ -75,6 +75,10 @@ def submit(
     nodes: Annotated[int | None, typer.Option(min=1, max=64, help="Run the job on this many machines.")] = None,
     priority: Annotated[int, typer.Option(min=-100, max=100, help="Your jobs with a higher priority run first.")] = 0,
     name: Annotated[str, typer.Option(help="A name to find the job by. Only you can read it.")] = "",
+    idempotency_key: Annotated[
+        str | None,
+        typer.Option(metavar="TEXT", help="Makes a retry safe: a submit with the same text gets the same job."),
+    ] = None,
     array: Annotated[
         list[str] | None,
         typer.Option(
@@ -108,6 +112,7 @@ def submit(
         "nodes": nodes,
         "priority": priority,
         "name": name,
+        "idempotency_key": idempotency_key,
     }
     if (folder.suffix == ".kqj" and not folder.is_dir()) or (key is None and folder.is_file()):
         if any(options.values()) or array or wait or out:

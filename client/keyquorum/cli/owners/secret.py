@@ -6,28 +6,35 @@ import base64
 import binascii
 import os
 import sys
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from keyquorum.cli.ui import output, pipes
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 
 if TYPE_CHECKING:
+    from keyquorum.cluster.ledger.data_uses import EpochUse
     from keyquorum.data.small.blocking import Cipher
+    from keyquorum.data.small.epochs import CipherState
+    from keyquorum.sync import Client
 
 __all__ = ["data_key", "decrypt", "encrypt", "epochs", "oldest", "release", "rewrap"]
 
 _NAME = "secrets"
 _MAX_INPUT = 2 << 20  # more than the largest ciphertext in base64
+_Form = Callable[[bytes], str] | None
+"""Writes a ciphertext as text. None stands for its bytes."""
 _Source = Annotated[Path, typer.Argument(metavar="INPUT", help="The file to read, or - for standard input.")]
 _Out = Annotated[Path, typer.Argument(metavar="OUT", help="A new file to write, or - for standard output.")]
 KeyOption = Annotated[str, typer.Option(help="Id of the cluster's key.")]
-_Name = Annotated[str, typer.Option(help="Your name for a group of secrets.")]
+_Name = Annotated[str, typer.Option(help="Your name for a group of secrets. For a gateway, the name of its key.")]
+_AllNames = Annotated[bool, typer.Option("--all-names", help="Also each other name that keeps an epoch of the key.")]
 ClassificationOption = Annotated[str, typer.Option(help="Classification of the data, for the custodians' policies.")]
 ExportOption = Annotated[str, typer.Option(help="Export control class of the data, if it has one.")]
 _Associated = Annotated[str, typer.Option(help="A text that is not stored, and that decrypting needs again.")]
@@ -54,7 +61,7 @@ def encrypt(
     plaintext = _read(source)
     with _cipher(profile, passphrase_file, key, name, classification, export_control) as cipher:
         made = cipher.encrypt(plaintext, os.fsencode(associated_data))
-    _write_ciphertext(made, out, as_text=as_text, as_json=as_json)
+    _write_ciphertext(made, out, _text if as_text else None, as_json=as_json)
 
 
 def decrypt(
@@ -69,7 +76,7 @@ def decrypt(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Decrypt a ciphertext, in bytes or in base64."""
+    """Decrypt a ciphertext, in bytes, in base64, or as the gateway writes it."""
     ciphertext, _ = _read_ciphertext(source)
     with _cipher(profile, passphrase_file, key, name, classification, export_control) as cipher:
         plaintext = cipher.decrypt(ciphertext, os.fsencode(associated_data))
@@ -95,12 +102,12 @@ def rewrap(
 ) -> None:
     """Encrypt a ciphertext's content again, under the newest epoch.
 
-    The result is in base64 if INPUT is.
+    The result has the form of INPUT: bytes, base64, or that of the gateway.
     """
-    ciphertext, as_text = _read_ciphertext(source)
+    ciphertext, form = _read_ciphertext(source)
     with _cipher(profile, passphrase_file, key, name, classification, export_control) as cipher:
         made = cipher.rewrap(ciphertext, os.fsencode(associated_data))
-    _write_ciphertext(made, out, as_text=as_text, as_json=as_json)
+    _write_ciphertext(made, out, form, as_json=as_json)
 
 
 def data_key(
@@ -139,13 +146,28 @@ def epochs(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Show which epochs your secrets depend on, and which may decrypt."""
-    with _cipher(profile, passphrase_file, key, name) as cipher:
+    """Show which epochs your secrets depend on, and which may decrypt.
+
+    It shows --name, and each other name that keeps an epoch of the key. A gateway's names are those of its keys.
+    """
+    with output.client_of(profile, passphrase_file) as client:
+        cipher = _of_epochs(client, key, name)
         state = cipher.state()
-        asked = {each.epoch: each for each in cipher.uses(log=log, ca=ca)} if uses else {}
+        names = _find_names(client, key)
+        asked = {each.epoch: each for each in cipher.uses(log=log, ca=ca)} if uses else None
+    others = [each for each in names.states.values() if each.name != name]
+    names.warn_of_unknown()
     if as_json:
-        output.emit(state.as_dict() | ({"uses": [asdict(each) for each in asked.values()]} if uses else {}))
+        more = {"other_names": [each.as_dict() for each in others], "unknown_names": names.unknown}
+        if asked is not None:
+            more["uses"] = [asdict(each) for each in asked.values()]
+        output.emit(state.as_dict() | more)
         return
+    for each in (state, *others):
+        _show_epochs(each, asked)
+
+
+def _show_epochs(state: CipherState, asked: Mapping[int, EpochUse] | None) -> None:
     rows = []
     for each in state.epochs:
         opens = each.epoch >= state.oldest and each.state != "destroyed"
@@ -153,18 +175,19 @@ def epochs(
         if each.release_at is not None:
             kept = f"until {output.when(each.release_at)}" if each.release_at else "until its release has waited"
         row: list[object] = [each.epoch, each.state, "yes" if opens else "no", kept]
-        if uses:
+        if asked is not None:
             use = asked.get(each.epoch)
             row += (0, "-") if use is None else (use.slots, output.when(use.last_at))
         rows.append(row)
-    more = ("slots asked for", "last request") if uses else ()
-    output.table("", ("epoch", "state", "may decrypt", f"kept for {name}", *more), rows)
+    more = () if asked is None else ("slots asked for", "last request")
+    output.table("", ("epoch", "state", "may decrypt", f"kept for {state.name}", *more), rows)
 
 
 def oldest(
     epoch: Annotated[int, typer.Argument(metavar="EPOCH", min=1, help="The oldest epoch that may decrypt.")],
     key: KeyOption,
     name: _Name = _NAME,
+    all_names: _AllNames = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -173,17 +196,24 @@ def oldest(
 
     A lower number allows them again, until their epoch is erased.
     """
-    with _cipher(profile, passphrase_file, key, name) as cipher:
-        cipher.set_oldest(epoch)
+    with output.client_of(profile, passphrase_file) as client:
+        names = _find_names(client, key)
+        chosen = names.choose(name, all_names=all_names)
+        for each in chosen:
+            _of_epochs(client, key, each).set_oldest(epoch)
+            if each != name and epoch < (before := names.states[each].oldest):
+                output.note(f"warning: this has lowered the oldest epoch of {each} from {before}.")
+            if not as_json:
+                output.line(f"The oldest epoch of key {key} that may decrypt {each} is now {epoch}.")
     if as_json:
-        output.emit({"key_id": key, "name": name, "oldest": epoch})
-    else:
-        output.line(f"The oldest epoch of key {key} that may decrypt {name} is now {epoch}.")
+        output.emit({"key_id": key, "name": name, "oldest": epoch, **names.covered(chosen)})
+    names.report_left_out(chosen, all_names=all_names)
 
 
 def release(
     key: KeyOption,
     name: _Name = _NAME,
+    all_names: _AllNames = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -194,19 +224,78 @@ def release(
     After a public waiting period, the key's schedule can erase them, and their ciphertexts are lost. Run
     `secret oldest` first. With a lower number, it also cancels this.
     """
-    if not yes:
-        question = f"Ciphertexts of {name} before the oldest allowed epoch will be lost permanently. Continue?"
-        typer.confirm(question, abort=True, err=True)
-    with _cipher(profile, passphrase_file, key, name) as cipher:
-        released = cipher.release_epochs()
+    with output.client_of(profile, passphrase_file) as client:
+        names = _find_names(client, key)
+        chosen = names.choose(name, all_names=all_names)
+        if not yes:
+            lost = f"Ciphertexts of {', '.join(chosen)} before the oldest allowed epoch will be lost permanently."
+            typer.confirm(f"{lost} Continue?", abort=True, err=True)
+        released = sorted({epoch for each in chosen for epoch in _of_epochs(client, key, each).release_epochs()})
     if as_json:
-        output.emit({"key_id": key, "name": name, "released": list(released)})
+        output.emit({"key_id": key, "name": name, "released": released, **names.covered(chosen)})
     elif released:
-        output.line(
-            f"The release of epoch {', '.join(map(str, released))} waits. `keyquorum secret epochs` shows its date."
-        )
+        numbers = ", ".join(map(str, released))
+        output.line(f"The release of epoch {numbers} waits. `keyquorum secret epochs --key {key}` shows its date.")
     else:
         output.line("No kept epoch is before the oldest one that may decrypt. See `keyquorum secret oldest`.")
+    names.report_left_out(chosen, all_names=all_names)
+
+
+@dataclass(frozen=True, slots=True)
+class _Names:
+    """An owner's names that keep an epoch of one key."""
+
+    states: Mapping[str, CipherState]
+    unknown: int | None
+    """How many more the custodians count. None if the coordinator cannot say."""
+
+    def choose(self, name: str, *, all_names: bool) -> list[str]:
+        return sorted({name, *self.states}) if all_names else [name]
+
+    def covered(self, chosen: Sequence[str]) -> dict[str, object]:
+        return {"names": chosen, "left_out": self._left_out(chosen), "unknown_names": self.unknown}
+
+    def _left_out(self, chosen: Sequence[str]) -> list[str]:
+        return [each for each in self.states if each not in chosen]
+
+    def warn_of_unknown(self) -> None:
+        if self.unknown is None:
+            output.note("warning: the coordinator cannot say whether you have further names. Give each with --name.")
+        elif self.unknown:
+            output.note(
+                f"warning: {self.unknown} more of your names keep an epoch, but the coordinator does not know them."
+                " Give each with --name. A gateway's names are in its gateway.toml."
+            )
+
+    def report_left_out(self, chosen: Sequence[str], *, all_names: bool) -> None:
+        """A command for all names fails if it may have missed one."""
+        if left_out := self._left_out(chosen):
+            output.note(f"warning: this leaves out {', '.join(left_out)}. Repeat it with --name, or with --all-names.")
+        self.warn_of_unknown()
+        if all_names and self.unknown != 0:
+            raise typer.Exit(1)
+
+
+def _find_names(client: Client, key: str) -> _Names:
+    """Custodians know only digests of names. So the coordinator suggests names, and a quorum confirms each."""
+    owner = client.profile.principal("owner").name
+    try:
+        own = [each for each in client.key_dependents(key) if each.owner == owner]
+        suggested = {_NAME, key, *(name for each in own for name in each.known_names)} if own else set()
+        states = [_of_epochs(client, key, name).state() for name in sorted(suggested)]
+    except KeyquorumError:  # that must not stop a command for one name
+        return _Names({}, None)
+    kept = Counter(each.epoch for state in states for each in state.epochs if each.kept)
+    unknown: int | None = max([0, *(each.secrets - kept[each.epoch] for each in own)])
+    # Nodes before release 0.4 count names among the files.
+    may_hide_names = any(each.data_files for each in own) and not any(each.secrets for each in own)
+    if may_hide_names and not client.profile.roster.is_at_least("0.4"):
+        unknown = None
+    return _Names({state.name: state for state in states if any(each.kept for each in state.epochs)}, unknown)
+
+
+def _of_epochs(client: Client, key: str, name: str) -> Cipher:
+    return client.cipher(key, name=name, classification="any")  # the epochs of a name do not depend on its labels
 
 
 @contextmanager
@@ -215,8 +304,8 @@ def _cipher(
     passphrase_file: Path | None,
     key: str,
     name: str,
-    classification: str = "any",  # the epochs of a name do not depend on it
-    export_control: str = "",
+    classification: str,
+    export_control: str,
 ) -> Iterator[Cipher]:
     with output.client_of(profile, passphrase_file) as client:
         yield client.cipher(key, name=name, classification=classification, export_control=export_control)
@@ -249,13 +338,18 @@ def _read(source: Path) -> bytes:
     return bytes(view[:size])
 
 
-def _read_ciphertext(source: Path) -> tuple[bytes, bool]:
-    """The ciphertext, and whether it came in base64."""
+def _read_ciphertext(source: Path) -> tuple[bytes, _Form]:
+    """The ciphertext, and the form in which it came."""
+    from keyquorum.gateway.transit_bodies import ciphertext_text, read_ciphertext
+
     data = _read(source)
+    joined = b"".join(data.split())
+    if joined.startswith(b"vault:"):
+        return read_ciphertext(joined.decode("ascii", "replace")), ciphertext_text
     try:
-        return base64.b64decode(b"".join(data.split()), validate=True), True
+        return base64.b64decode(joined, validate=True), _text
     except binascii.Error:
-        return data, False
+        return data, None
 
 
 def _write(data: bytes, out: Path) -> None:
@@ -267,9 +361,10 @@ def _write(data: bytes, out: Path) -> None:
     sys.stdout.flush()
 
 
-def _write_ciphertext(ciphertext: bytes, out: Path, *, as_text: bool, as_json: bool) -> None:
+def _write_ciphertext(ciphertext: bytes, out: Path, form: _Form, *, as_json: bool) -> None:
     if out != pipes.DASH or not as_json:
-        as_text = as_text or (out == pipes.DASH and sys.stdout.isatty())
-        _write(f"{_text(ciphertext)}\n".encode() if as_text else ciphertext, out)
+        if form is None and out == pipes.DASH and sys.stdout.isatty():
+            form = _text
+        _write(ciphertext if form is None else f"{form(ciphertext)}\n".encode(), out)
     if as_json:
         output.emit(_facts(ciphertext))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,11 +10,12 @@ import typer
 
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
+from keyquorum_runtime.disk.outputs import replace_output
 
 if TYPE_CHECKING:
     from keyquorum.jobs.services.record import ServiceRecord
 
-__all__ = ["create", "list_services", "revoke", "scale", "update"]
+__all__ = ["create", "export", "list_services", "revoke", "scale", "update"]
 
 
 Service = Annotated[str, typer.Argument(metavar="SERVICE", help="The service's name or id.")]
@@ -125,3 +127,32 @@ def revoke(
         return
     for each in found:
         output.line(f"{each.id}  revoked at every custodian")
+
+
+def export(
+    service: Service,
+    out: Annotated[Path, typer.Option(metavar="FILE", help="The public file to write.")],
+    updates: Annotated[
+        bool, typer.Option("--updates", help="Users also accept each later version that you sign.")
+    ] = False,
+    address: Annotated[
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="Where users reach `channels_listen`. Default: at your profile's host."),
+    ] = None,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Write the public file with which users connect to a service.
+
+    It contains no secret. Give it to them in a way that no one can change it.
+    """
+    with output.client_of(profile, passphrase_file) as client:
+        data = client.service_export(service, updates=updates, address=address)
+    replace_output(out, data)
+    digest = hashlib.sha256(data).hexdigest()
+    if as_json:
+        output.emit({"file": str(out), "sha256": digest})
+        return
+    output.line(f"wrote {out}: service {service}, {'with its updates' if updates else 'only this version'}")
+    output.line(f"sha256  {digest}")

@@ -7,14 +7,14 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from keyquorum.cli.ui import tables
-from keyquorum.cluster.files.profiles import ENVIRONMENT, default_profile, find_profile, has_joined
+from keyquorum.cluster.files.profiles import ENVIRONMENT, FINISH_JOINING, default_profile, find_profile, has_joined
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
 from keyquorum_runtime.timestamps import utc
 
@@ -44,6 +44,7 @@ __all__ = [
 
 Command = Callable[..., None]
 PASSPHRASE = "KEYQUORUM_PASSPHRASE"  # noqa: S105 - the name of a variable
+_ROSTER_SECONDS = 20
 
 
 def _profile_file(given: Path | None) -> Path | None:
@@ -56,9 +57,21 @@ def _follow_board(profile: Path) -> None:
         from keyquorum.admin.inbox.joining import catch_up
 
         try:
-            catch_up(profile)
+            if catch_up(profile):
+                note("The board lacked the newest roster, so it was sent again.")
+                _await_roster(profile)
         except KeyquorumError as error:
-            note(f"WARNING: could not look for a newer roster: {error.message}")
+            note(f"WARNING: could not exchange rosters with the board: {error.message}")
+
+
+def _await_roster(profile: Path) -> None:
+    """Gives the custodians time to install it, so that the command does not meet their restart."""
+    from keyquorum.admin.inbox.completion import Completion
+    from keyquorum.admin.inbox.decisions import Inbox
+    from keyquorum_runtime.joining.dialogue import wait_for
+
+    with suppress(KeyquorumError):  # the command itself says what is wrong
+        wait_for(Completion(Inbox(profile), ()).documents, _ROSTER_SECONDS)
 
 
 ProfileOption = Annotated[
@@ -198,6 +211,11 @@ def _prompt(text: str) -> str:
 
 def needs_profile(profile: Path | None) -> Path:
     """Returns the profile's path. Without one, the command ends as wrong usage (exit status 2)."""
+    if profile is None and has_joined(default_profile()):  # others may have completed the admission since `join`
+        _follow_board(default_profile())
+        if not os.path.isfile(default_profile()):
+            raise typer.BadParameter(f"no profile yet. {FINISH_JOINING}")
+        return default_profile()
     if profile is None:
         raise typer.BadParameter(f"no profile: give --profile FILE, set {ENVIRONMENT}, or create {default_profile()}")
     _follow_board(profile)

@@ -9,9 +9,10 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["ENVIRONMENT", "default_profile", "find_profile", "has_joined"]
+__all__ = ["ENVIRONMENT", "FINISH_JOINING", "default_profile", "find_profile", "has_joined"]
 
 ENVIRONMENT: Final = "KEYQUORUM_PROFILE"
+FINISH_JOINING: Final = "Finish joining: an operator runs `keyquorum sign`, and an owner repeats `keyquorum join`."
 _FILE: Final = "profile.toml"
 
 
@@ -33,11 +34,12 @@ def find_profile(given: str | os.PathLike[str] | None) -> Path:
     path = folder / text / _FILE
     if not os.path.isfile(path):
         names = ", ".join(sorted(each.parent.name for each in folder.glob(f"*/{_FILE}")))
+        choose = f"Give a profile's path or name, or set {ENVIRONMENT}. Named profiles: {names or 'none'}."
         raise UnavailableError(
             Reason.NOT_FOUND,
             f"there is no profile named {text}" if text else "there is no default profile",
             expected=f"a file {path}",
-            next_step=f"Give a profile's path or name, or set {ENVIRONMENT}. Named profiles: {names or 'none'}.",
+            next_step=FINISH_JOINING if has_joined(path) else choose,
         )
     return path
 

@@ -101,10 +101,15 @@ class AgeRecipient:
 
 def registered_by(path: Path) -> AgeRecipient:
     """The recipient with this public file. Raises ``MALFORMED`` and the errors of reading a file."""
-    content = read_bytes(path, "the recipient's file", RecipientFile.MAX_BYTES)
+    content = _read(path)
     file = RecipientFile.parse(content)
     key = SealingKey.open(file.sealing_key)
     return AgeRecipient(key.key_id, key.epoch, file.not_after, content)
+
+
+def _read(path: Path) -> bytes:
+    """Editors and tools for configuration add a final newline. The digest does not cover it."""
+    return read_bytes(path, "the recipient's file", RecipientFile.MAX_BYTES).rstrip(b"\r\n")
 
 
 def _own_folder() -> Path:
@@ -131,7 +136,7 @@ def find_recipient(recipient: str) -> RecipientFile:
             next_step=f"Get it from its owner. Put it into {_own_folder()}, or set {_FOLDERS} to the absolute path of"
             " its folder.",
         )
-    content = read_bytes(path, "the recipient's file", RecipientFile.MAX_BYTES)
+    content = _read(path)
     # Whoever can write to one of these folders could have files sealed to custodians of its own.
     if hashlib.sha256(content).hexdigest() != digest:
         raise RefusedError(

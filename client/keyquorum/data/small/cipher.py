@@ -17,6 +17,7 @@ from weakref import WeakSet, WeakValueDictionary
 from keyquorum.cluster.arguments import Duration, seconds, wrong
 from keyquorum.cluster.ledger.data_uses import EpochUse, find_slot_uses
 from keyquorum.cluster.session import Session
+from keyquorum.data.small.batching import Batcher, Outcomes
 from keyquorum.data.small.epochs import CipherState
 from keyquorum.data.small.source import Seen, Source
 from keyquorum_core.cache import Cache
@@ -30,6 +31,7 @@ _LONGEST_REUSE: Final = 86400
 _KEPT_KEYS: Final = 10_000
 _SHARED_SLOTS: Final = 4096
 _LEAST_SHARE: Final = 32  # a request takes memory too
+_BATCHED_EPOCHS: Final = 16
 _BITS: Final = (128, 256, 512)
 
 Item = bytes | tuple[bytes, bytes]
@@ -123,6 +125,8 @@ class AsyncCipher:
         self._reading: Cache[bytes, tuple[SlotKey, float]] = Cache(_KEPT_KEYS)
         self._renewing: asyncio.Task[SlotKey] | None = None
         self._fetching: dict[bytes, asyncio.Task[_Keys]] = {}
+        self._new_slots = Batcher[int]()
+        self._stored_slots: Cache[int, Batcher[Header]] = Cache(_BATCHED_EPOCHS)  # a request is for one epoch
         self._sweep: asyncio.TimerHandle | None = None
         self._limits = 0  # how often this client has set the oldest epoch
 
@@ -194,16 +198,11 @@ class AsyncCipher:
             else:
                 outcomes.append(b"")
                 left.append((at, plaintext, associated))
-        while left:
-            try:
-                keys = await self._new_keys(len(left))
-            except KeyquorumError as error:
-                for at, _, _ in left:
-                    outcomes[at] = error
-                break
-            for key, (at, plaintext, associated) in zip(keys, left, strict=False):
+        for key, (at, plaintext, associated) in zip(await self._new_keys(len(left)), left, strict=True):
+            if isinstance(key, KeyquorumError):
+                outcomes[at] = key
+            else:
                 outcomes[at] = key.encrypt(os.urandom(NONCE_BYTES), plaintext, associated)
-            del left[: len(keys)]
         return outcomes
 
     async def decrypt_many(self, items: Iterable[Item]) -> list[bytes | KeyquorumError]:
@@ -321,6 +320,10 @@ class AsyncCipher:
         check_sizes(b"", associated_data)
         return kept[0].decrypt(ciphertext, associated_data)
 
+    def _missing_keys(self, ciphertexts: Iterable[bytes]) -> int:
+        """How many releases it would take to decrypt these now."""
+        return sum(header not in self._reading for header in {each[:HEADER_BYTES] for each in ciphertexts})
+
     def _is_present(self) -> bool:
         """Whether the kept keys are from the pinned roster. Earlier custodians could have invented them."""
         return self._opened_under is self._session.pinned.roster
@@ -351,12 +354,29 @@ class AsyncCipher:
             if roster is self._session.profile.roster and limits == self._limits:
                 return keys
 
-    async def _new_keys(self, count: int) -> list[SlotKey]:
-        """A key for each of the first items."""
+    async def _new_keys(self, count: int) -> Outcomes:
+        """Returns a key or an error for each item."""
+        if not count:
+            return []
         if not self._reuse:
-            return await self._from_present(lambda source: source.for_new_data(count))
+            return await self._new_slots.share(range(count), self._ask_for_new)
+        try:
+            return [await self._reused_key()] * count
+        except KeyquorumError as error:
+            return [error] * count
+
+    async def _ask_for_new(self, items: Sequence[int]) -> Outcomes:
+        keys: Outcomes = []
+        try:
+            while missing := len(items) - len(keys):
+                keys += await self._from_present(lambda source: source.for_new_data(missing))
+        except KeyquorumError as error:
+            keys += [error] * missing
+        return keys
+
+    async def _reused_key(self) -> SlotKey:
         if (kept := self._for_writing()) is not None:
-            return [kept] * count
+            return kept
         least = self._seen.epoch
         while True:
             joins = self._renewing is not None
@@ -368,7 +388,7 @@ class AsyncCipher:
                 continue
             # Otherwise the request began before a look-up found a rotation.
             if key.epoch >= min(least, self._seen.epoch):
-                return [key] * count
+                return key
 
     async def _renew(self) -> SlotKey:
         try:
@@ -404,10 +424,23 @@ class AsyncCipher:
         return keys
 
     async def _ask(self, headers: dict[bytes, Header]) -> _Keys:
+        keys = _Keys()
+        by_epoch: dict[int, list[Header]] = {}
+        for header in headers.values():
+            by_epoch.setdefault(header.epoch, []).append(header)
+        for epoch, named in by_epoch.items():
+            batcher = self._stored_slots[epoch] = self._stored_slots.get(epoch) or Batcher()
+            outcomes = await batcher.share(named, self._ask_for_stored)
+            keys.update(zip(map(Header.to_bytes, named), outcomes, strict=True))
+        return keys
+
+    async def _ask_for_stored(self, headers: Sequence[Header]) -> Outcomes:
+        distinct = {each.to_bytes(): each for each in headers}
         try:
-            return await self._from_present(lambda source: source.named_by(headers.values())) if headers else {}
+            keys = await self._from_present(lambda source: source.named_by(distinct.values()))
         except KeyquorumError as error:
-            return dict.fromkeys(headers, error)
+            return [error] * len(headers)
+        return [keys[each.to_bytes()] for each in headers]
 
     async def _fetch(self, headers: dict[bytes, Header]) -> _Keys:
         reading, until = self._reading, _now() + self._reuse

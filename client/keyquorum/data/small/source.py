@@ -17,16 +17,17 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request
 from keyquorum.data.small.epochs import Epochs
 from keyquorum.data.small.stock import Stock
+from keyquorum.data.small.stock_copies import StockCopies
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination
-from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.ciphertext import Header, SlotKey
 from keyquorum_core.release.key_request import KeyRequest, sign_key_request
 from keyquorum_core.release.slot_answers import SlotAnswers
 from keyquorum_core.release.slots import SLOT_BYTES, Scope, most_slots, new_slots
+from keyquorum_core.release.stock_copy import stock_digest
 
 __all__ = ["Seen", "Source"]
 
@@ -82,6 +83,7 @@ class Source:
         self.digest = scope.digest
         self.epochs = Epochs(session, scope, keys.owner_identity)
         self._stock_size = stock
+        self._copies = StockCopies(session, scope, keys.identity)
         self._seen = seen
         self._present: tuple[KeyRecord, Stock] | None = None
         self._kept_under = ""
@@ -97,6 +99,8 @@ class Source:
     async def prepare(self) -> int:
         """Move to the newest epoch, fill its stock if that is needed, and return its number."""
         record, stock = await self._newest()
+        if self._stock_size:
+            await self._copies.synchronise(stock)
         try:
             await self._fill(record, stock)
         except KeyquorumError:
@@ -127,9 +131,9 @@ class Source:
                 await self.epochs.keep(record.epoch)
                 self._kept_under = roster
             if self._present is None or not is_same:
-                parts = self.digest, record.certificate_sha256.encode(), self._keys.identity.public.to_bytes()
+                made_for = stock_digest(self.digest, record.certificate_sha256, self._keys.identity.public)
                 path = self._session.profile.state_dir / "slots" / self.digest.hex()[:32]
-                self._present = record, await asyncio.to_thread(Stock, path, H("keyquorum/v1/stock", *parts))
+                self._present = record, await asyncio.to_thread(Stock, path, made_for)
                 self._failed = _Failures()
             return self._present
 
@@ -166,6 +170,8 @@ class Source:
             if isinstance(keys, list):
                 await self._top_up(record, stock)
                 return keys
+            if self._stock_size and not stock.entries:
+                await self._copies.synchronise(stock)
             if not stock.entries:
                 raise keys
             _LOG.warning("warning: %s. The stock is used.", keys.message.removesuffix(_EMPTY))
@@ -229,6 +235,7 @@ class Source:
             raise keys
         stock.fill([(ticket, key.key_check) for ticket, key in zip(tickets, keys, strict=True)])
         await asyncio.to_thread(stock.save)
+        await self._copies.replace(stock)
 
     # -- stored data ---------------------------------------------------------------------------------------------------
 
@@ -333,7 +340,8 @@ def _not_confirmed(record: KeyRecord, found: Combination) -> UnavailableError:
         f"no new slot of key {record.key_id} can be confirmed without {', '.join(away)}{_EMPTY}",
         expected="enough matching answers to prove that a ciphertext will open again",
         actual=f"matching answers of {', '.join(found.used)}",
-        next_step=f"Try again when these custodians answer. Decrypting works meanwhile.{rotated}",
+        next_step="Try again when these custodians answer: each identity needs them once for each name and epoch."
+        f" Decrypting works meanwhile.{rotated}",
     )
 
 

@@ -57,8 +57,10 @@ class JobFolder:
 Wheels = Callable[[Path, Target], list[FolderFile]]
 
 
-def read_folder(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
+def read_folder(path: Path, wheels_of: Wheels = wheels_for, contents: Mapping[str, object] | None = None) -> JobFolder:
     """Read the folder's list of files and its ``job.toml``, and add its attachments. This may download packages.
+
+    ``contents`` are arguments for :meth:`JobSettings.amended`.
 
     It trusts the folder. For that of another party, use :func:`keyquorum.jobs.folders.foreign.read_foreign_folder`.
 
@@ -67,9 +69,10 @@ def read_folder(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
     """
     if not path.is_dir():
         raise UnavailableError(Reason.NOT_FOUND, "the job's folder is missing", expected=f"a folder {path}")
-    settings = read_settings(path)
-    named = [settings.image, settings.packages, *(each for each in settings.secrets.values() if isinstance(each, Path))]
-    apart = [path / os.path.expanduser(each) for each in named if each and not isinstance(each, bool)]
+    written = read_settings(path)
+    settings = written.amended(contents or {})
+    # A file that an argument has replaced stays out of the bundle, too: it may be a secret.
+    apart = [path / os.path.expanduser(name) for name in (*_named_files(written), *_named_files(settings))]
     apart.append(find_settings(path) or path / SETTINGS_FILE)
     files = list(walk(os.path.realpath(path), "", {os.path.realpath(each) for each in apart}))
     if not files and not settings.image:
@@ -82,6 +85,11 @@ def read_folder(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
     if packed:
         files, settings = pack(files), replace(settings, options=replace(settings.options, packed=True))
     return JobFolder(path, tuple(sorted([*files, *attached], key=lambda file: file.name.encode())), settings)
+
+
+def _named_files(settings: JobSettings) -> list[str | Path]:
+    software = [name for name in (settings.image, settings.packages) if name and isinstance(name, str)]
+    return [*software, *(source for source in settings.secrets.values() if isinstance(source, Path))]
 
 
 def _attach(path: Path, settings: JobSettings, wheels_of: Wheels) -> tuple[list[FolderFile], JobSettings]:

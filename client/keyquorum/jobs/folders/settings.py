@@ -18,9 +18,24 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
 
-__all__ = ["SETTINGS_FILE", "JobSettings", "find_settings", "read_settings", "settings_from"]
+__all__ = ["CONTENTS", "SETTINGS_FILE", "JobSettings", "find_settings", "read_settings", "settings_from"]
 
 SETTINGS_FILE = "job.toml"
+CONTENTS = frozenset(
+    {
+        "allow_review",
+        "architecture",
+        "data",
+        "egress",
+        "image",
+        "packages",
+        "python",
+        "secrets",
+        "stream",
+        "worker_images",
+    }
+)
+"""The arguments of ``submit`` for :meth:`JobSettings.amended`."""
 _MISNAMED = ("job.toml.txt", "job.yaml", "job.yml", "job.json", "jobs.toml")
 
 
@@ -50,6 +65,28 @@ class JobSettings:
     """Whether the owners of its data sets may review the results."""
     private: bool | None = None
     """Whether the manifest must be private, or public. With None it is private wherever that works."""
+
+    def amended(self, arguments: Mapping[str, object]) -> JobSettings:
+        """The settings with the caller's :data:`CONTENTS`, which have the same rules as in the file. None is no value.
+
+        ``data`` and ``secrets`` add to their tables. Paths start at the present folder, not at the job's."""
+        given = {name: _as_in_toml(value) for name, value in arguments.items() if value is not None}
+        for name in ("egress", "worker_images"):
+            if isinstance(text := given.get(name), str):
+                given[name] = text.replace(",", " ").split()
+        if "egress" in given:
+            given["egress"] = {} if given["egress"] == [] else {"allow": given["egress"]}
+        fields = Fields(given, "submit")
+        settings = _read(fields, _SETTINGS)
+        for name in ("image", "packages"):
+            if isinstance(settings.get(name), str):
+                settings[name] = os.path.abspath(os.path.expanduser(settings[name]))
+        secrets = settings.get("secrets", {})
+        secrets = {name: source.absolute() if isinstance(source, Path) else source for name, source in secrets.items()}
+        settings["secrets"] = {**self.secrets, **secrets}
+        data = settings.get("data", {})
+        settings["data"] = {name: path for name, path in self.data.items() if path not in data.values()} | data
+        return replace(self, **settings, options=replace(self.options, **_read(fields, _OPTIONS)))
 
     def overridden(
         self,
@@ -96,6 +133,14 @@ class JobSettings:
         return out
 
 
+def _as_in_toml(value: object) -> object:
+    if isinstance(value, Mapping):
+        return {str(name): _as_in_toml(member) for name, member in value.items()}
+    if isinstance(value, list | tuple | set | frozenset):
+        return [_as_in_toml(item) for item in value]
+    return os.fspath(value) if isinstance(value, os.PathLike) else value
+
+
 def find_settings(folder: Path) -> Path | None:
     """The folder's ``job.toml``. If no file has exactly this name, the case of letters is ignored."""
     found = sorted(path.name for path in folder.iterdir() if path.name.lower() == SETTINGS_FILE)
@@ -131,9 +176,9 @@ def _read(fields: Fields, readers: _Readers) -> dict[str, Any]:
     return {name: read(fields, name) for name, read in readers.items() if name in fields}
 
 
-def _bad(name: str, expected: str, actual: object) -> MalformedError:
+def _bad(fields: Fields, name: str, expected: str, actual: object) -> MalformedError:
     return MalformedError(
-        Reason.MALFORMED, f"{SETTINGS_FILE}: bad member {name!r}", expected=expected, actual=ascii(actual)[:80]
+        Reason.MALFORMED, f"{fields.what}: bad member {name!r}", expected=expected, actual=ascii(actual)[:80]
     )
 
 
@@ -143,9 +188,9 @@ def _words(fields: Fields, name: str, split: Callable[[str], list[str]] = lambda
     try:
         listed = split(value) if isinstance(value, str) else value
     except ValueError:
-        raise _bad(name, "a list, or a command whose quotation marks are closed", value) from None
+        raise _bad(fields, name, "a list, or a command whose quotation marks are closed", value) from None
     least = 0 if name == "purposes" else 1
-    return Fields({name: listed}, SETTINGS_FILE).texts(name, min_items=least, max_items=64, max_length=4096)
+    return Fields({name: listed}, fields.what).texts(name, min_items=least, max_items=64, max_length=4096)
 
 
 def _resources(fields: Fields, name: str) -> Resources:
@@ -160,7 +205,7 @@ def _whole(fields: Fields, name: str) -> int:
     if isinstance(value, float) and value.is_integer():
         return int(value)
     if not isinstance(value, int):
-        raise _bad(name, "a whole number without quotation marks or a unit", value)
+        raise _bad(fields, name, "a whole number without quotation marks or a unit", value)
     return value
 
 
@@ -178,7 +223,9 @@ def _secrets(fields: Fields, name: str) -> dict[str, str | Path]:
             case {"file": str(path), **rest} if not rest and path.isprintable():
                 out[secret] = Path(os.path.expanduser(path))
             case _:  # the value may be the secret itself, so it is not shown
-                raise _bad(f"{name}.{secret}", '{ env = "VARIABLE" } or { file = "PATH" }', type(source).__name__)
+                raise _bad(
+                    fields, f"{name}.{secret}", '{ env = "VARIABLE" } or { file = "PATH" }', type(source).__name__
+                )
     return out
 
 
@@ -186,7 +233,7 @@ def _data(fields: Fields, name: str) -> dict[str, str]:
     out = {}
     for data_set, path in fields.object(name).rest().items():
         if not isinstance(path, str) or not path.startswith("/"):
-            raise _bad(f"{name}.{data_set}", 'a path such as "/data/NAME". Quote a name that has a dot', path)
+            raise _bad(fields, f"{name}.{data_set}", 'a path such as "/data/NAME". Quote a name that has a dot', path)
         out[data_set] = path.rstrip("/")
     return out
 
@@ -201,21 +248,21 @@ def _egress(fields: Fields, name: str) -> tuple[str, ...]:
 def _packages(fields: Fields, name: str) -> str | bool:
     value = fields.raw(name)
     if not isinstance(value, str | bool) or value == "":
-        raise _bad(name, "the path of a requirements file, a lock file or a folder of wheels, or false", value)
+        raise _bad(fields, name, "the path of a requirements file, a lock file or a folder of wheels, or false", value)
     return value
 
 
 def _python(fields: Fields, name: str) -> str:
     value = fields.raw(name)
     if not isinstance(value, str) or not re.fullmatch(r"3\.[0-9]{1,2}", value):
-        raise _bad(name, 'a version in quotation marks, such as "3.12"', value)
+        raise _bad(fields, name, 'a version in quotation marks, such as "3.12"', value)
     return value
 
 
 def _architecture(fields: Fields, name: str) -> str:
     value = fields.text(name)
     if value not in (*ARCHITECTURES, *ARCHITECTURES.values()):
-        raise _bad(name, " or ".join(ARCHITECTURES.values()), value)
+        raise _bad(fields, name, " or ".join(ARCHITECTURES.values()), value)
     return ARCHITECTURES.get(value, value)
 
 

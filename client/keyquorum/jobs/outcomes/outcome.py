@@ -4,20 +4,30 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from google.protobuf.message import DecodeError
+
 from keyquorum.jobs.job import FINAL_STATES, Job
 from keyquorum.jobs.outcomes.verify import OutcomeBytes
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.release.protocol import Receipt
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
 
-__all__ = ["no_statement", "outcome_from_wire"]
+__all__ = ["no_statement", "outcome_from_bytes", "outcome_from_wire"]
 
 
 def outcome_from_wire(claimed: Claimed[pb.Outcome]) -> OutcomeBytes:
     """The parts of the coordinator's answer. None of them is verified yet."""
     message = to_verify(claimed)
     return replace(_release(message, message.job), ranks=tuple(_release(each, message.job) for each in message.ranks))
+
+
+def outcome_from_bytes(data: bytes) -> OutcomeBytes:
+    """The same for a serialised ``Outcome``. Raises :class:`MalformedError`."""
+    try:
+        return outcome_from_wire(as_claimed(pb.Outcome.FromString(data)))
+    except DecodeError:
+        raise MalformedError(Reason.MALFORMED, "the worker's proof cannot be read") from None
 
 
 def _release(message: pb.Outcome, job: pb.Job) -> OutcomeBytes:

@@ -58,6 +58,7 @@ from keyquorum_core.release.protocol import (
 )
 
 __all__ = [
+    "AttestedWorker",
     "OpenedJob",
     "OutcomeBytes",
     "VerifiedOutcome",
@@ -65,6 +66,7 @@ __all__ = [
     "open_job",
     "verify_outcome",
     "verify_release",
+    "verify_worker",
 ]
 
 
@@ -127,6 +129,18 @@ class VerifiedRelease:
     def signer(self) -> PublicIdentity:
         """The worker's signing key, from its evidence."""
         return PublicIdentity.from_bytes(self.evidence.signing_key)
+
+
+class AttestedWorker(NamedTuple):
+    """A machine whose evidence a quorum has accepted. The members are those of :class:`VerifiedOutcome`."""
+
+    leaf: Leaf
+    proof: TlogProof
+    logged: QuorumCheckpoint
+    evidence: EvidenceDocument
+    custodians: tuple[str, ...]
+    doubts: dict[str, KeyquorumError]
+    decided: bool
 
 
 class OpenedJob(NamedTuple):
@@ -212,6 +226,14 @@ def verify_release(
     has cosigned a checkpoint that includes the release.
     """
     manifest, binding, opening = open_job(outcome.manifest, outcome.opening, owner, job)
+    worker = verify_worker(outcome, manifest, binding, roster=roster, made_for=made_for, now=now)
+    return VerifiedRelease(manifest=manifest, binding=binding, opening=opening, **worker._asdict())
+
+
+def verify_worker(
+    outcome: OutcomeBytes, manifest: Manifest, binding: JobBinding, *, roster: Roster, made_for: MadeFor, now: int
+) -> AttestedWorker:
+    """The checks of :func:`verify_release` after those of the owner's documents. ``manifest`` is verified."""
     leaf = Leaf.parse(outcome.leaf)
     evidence = EvidenceDocument.parse(outcome.evidence)
     # A coordinator could pair a real release with the evidence and signing key of its own machine.
@@ -237,18 +259,7 @@ def verify_release(
         _require_one_roster(outcome, manifest, binding, leaf, roster, made_for)
     # A result from a machine without protection could look as if real hardware had made it.
     _check_development(leaf, evidence)
-    return VerifiedRelease(
-        manifest=manifest,
-        binding=binding,
-        opening=opening,
-        leaf=leaf,
-        proof=proof,
-        logged=logged,
-        evidence=evidence,
-        custodians=custodians,
-        doubts=doubts,
-        decided=decided,
-    )
+    return AttestedWorker(leaf, proof, logged, evidence, custodians, doubts, decided)
 
 
 def _check_ledger(data: bytes, leaf: Leaf, roster: Roster, now: int) -> tuple[TlogProof, QuorumCheckpoint, bool]:
@@ -331,6 +342,8 @@ def _check_receipts(
     leaf_hash = leaf.hash()
     # Signed documents select the form, and never the receipt. The epoch does so also for an invented manifest.
     needs_identity = manifest.options.version > 1 or (made_for.is_certified and made_for.roster.is_at_least("0.4"))
+    # The receipts of a service count only during one lease, so they need not outlast the answer keys.
+    needs_identity &= manifest.options.service is None
     for receipt, statement in outcome.receipts[: 4 * len(made_for.quorum.ids)]:
         name = receipt.custodian
         try:

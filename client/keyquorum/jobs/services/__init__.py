@@ -4,4 +4,6 @@
 - ``listing``: lists, updates and revokes them in the ledger
 - ``record``: a service as its owner sees it
 - ``folder``: reads ``service.toml`` and the files next to it
+- ``public_file``: what a user without membership needs to verify a service
+- ``forwarding``: gives such a user a local port
 """

@@ -49,6 +49,7 @@ def read_service(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
         message = error.message.replace("job.toml", SERVICE_FILE)
         raise MalformedError(error.reason, message, expected=error.expected, actual=error.actual) from None
     own: dict[str, Any] = {name: fields.raw(name) for name in _OWN if name in fields}
+    own["port"] = fields.integer("port", 1, 65535) if "port" in fields else 0
     machines = tuple(map(_machine, fields.list("machines", min_items=1, max_items=16)))
     _warn_of_any_guest(machines)
     service = Service(name=fields.text("name"), machines=machines, secrets=tuple(sorted(settings.secrets)), **own)

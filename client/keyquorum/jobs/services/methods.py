@@ -35,6 +35,7 @@ from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.privacy import choose_form
 from keyquorum.jobs.services.folder import read_service
 from keyquorum.jobs.services.listing import ServiceListing, Version
+from keyquorum.jobs.services.public_file import PublicFile
 from keyquorum.jobs.services.record import EARLIER, ServiceRecord
 from keyquorum.jobs.submit import KeyToSeal, prepare
 from keyquorum.legacy.receipts import require_receipts
@@ -53,6 +54,7 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import services_pb2 as pb
+from keyquorum_protos.v1.coordinator_pb2 import DescribeClusterRequest
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
@@ -164,6 +166,9 @@ class ServiceMethods:
         # After the sealing key, so that the last check of its roster also covers what the names mean.
         found = replace(found, settings=await resolve(self._session, found.settings))
         found = replace(found, settings=await choose_form(self._session, found.settings, Regions()))
+        if found.settings.options.has_channel and not self._session.profile.roster.is_at_least("0.4"):
+            step = "Ask the operators to raise it; see docs/guides/operator/upgrading.md."
+            raise RefusedError(Reason.ROSTER, "a service with a `port` needs the oldest release 0.4", next_step=step)
         end, listing = unix_time(until, "until", now), await ServiceListing.of(self._session)
         if listing is not None:
             found = _listed(found)
@@ -206,7 +211,50 @@ class ServiceMethods:
         newest: dict[str, int] = {}
         return tuple([await self._with_warning(each, newest) for each in await self._stored()])
 
-    async def _stored(self) -> list[ServiceRecord]:
+    async def service_export(self, service: str, *, updates: bool = False, address: str | None = None) -> bytes:
+        """Return the public file with which anyone can run ``keyquorum service connect``.
+
+        ``service`` is an id, or the name of the newest active one. It needs a ``port``. The file names exactly this
+        version; with ``updates``, also each later one that you sign. ``address`` is where users reach the coordinator's
+        ``channels_listen``. By default, it has the host of your profile.
+        """
+        session, envelopes = self._session, dict[str, bytes]()
+        name = service.removeprefix(f"{session.profile.principal('owner').name}/")
+        found = [each for each in await self._stored(envelopes) if name in (each.id, each.name)]
+        if (chosen := next((each for each in found if each.state == "active"), None)) is None:
+            raise _no_service(f"{service} that is active")
+        if not peek_manifest(envelopes[chosen.id]).service.port:
+            step = "Add `port` to service.toml, and run `keyquorum service update DIR`."
+            raise StateError(Reason.STATE, f"service {chosen.name} has no port", next_step=step)
+        connection = session.connection("owner")
+        await session.keep_up(chosen.key_id)
+        record, profile = await session.certified(connection, chosen.key_id, chosen.epoch), session.profile
+        # Users verify receipts by the present roster's rule.
+        if record.quorum != profile.quorum:
+            step = "Run `keyquorum service update DIR` first."
+            raise StateError(Reason.EPOCH, f"service {chosen.name} has an epoch of earlier custodians", next_step=step)
+        return PublicFile(
+            type="keyquorum.service.v1",
+            address=address or await self._address_for_users(),
+            coordinator_name=profile.coordinator_name,
+            roster=profile.roster.payload(),
+            manifest=envelopes[chosen.id],
+            updates=updates,
+            lease_seconds=record.policy.lease_seconds,
+        ).payload()
+
+    async def _address_for_users(self) -> str:
+        connection = self._session.connection("owner")
+        port = hint(await connection.unary(connection.cluster.Describe, DescribeClusterRequest())).channels_port
+        if not port:
+            step = "Ask its admin to set `channels_listen` in coordinator.toml."
+            raise StateError(
+                Reason.UNSUPPORTED, "the coordinator has no port for the users of services", next_step=step
+            )
+        return f"{self._session.profile.coordinator.rpartition(':')[0]}:{port}"
+
+    async def _stored(self, envelopes: dict[str, bytes] | None = None) -> list[ServiceRecord]:
+        """``envelopes`` gets the verified manifest of each service, by its id."""
         connection, found, after = self._session.connection("owner"), dict[str, ServiceRecord](), 0
         while True:
             page = await connection.unary(ServicesStub(connection.channel).List, pb.ListServicesRequest(after=after))
@@ -214,6 +262,8 @@ class ServiceMethods:
             if all(each.id in found for each in records):
                 return list(reversed(found.values()))
             found |= {each.id: each for each in records}
+            if envelopes is not None:
+                envelopes |= {each.id: sent.manifest for each, sent in zip(records, hint(page).services, strict=True)}
             after = hint(page).services[-1].number
 
     async def service_scale(self, service: str, replicas: int) -> ServiceRecord:

@@ -52,6 +52,11 @@ class TeamMethods:
                 raise wrong(what, "a value that is not empty; leave it out for the default", value)
         if bool(issuer) != bool(claims) or (issuer and identity):
             raise wrong("the delegate", "a person, or else an issuer with claims", (identity, issuer, claims))
+        # The ledger's rules, which all releases share, know only the subjects of other issuers.
+        if claims and claims.get("sub") == "project_path:*":
+            raise wrong(
+                "the claim sub", "a group or a project, because anyone can get a token of GitLab", claims["sub"]
+            )
         listing, now = await self._listing(changing=True), int(self._session.clock())
         end = unix_time(until, "until", now)
         if end <= now:

@@ -21,7 +21,7 @@ def secrets_file(sources: Mapping[str, str | Path], folder: Path) -> FolderFile:
         if isinstance(source, Path):
             value, expected = read_bytes(folder / source, f"the secret {name}", MAX_SECRET), f"bytes in {source}"
         else:
-            value, expected = os.fsencode(os.environ.get(source, "")), "a value in the variable that job.toml names"
+            value, expected = os.fsencode(os.environ.get(source, "")), "a value in the variable that the job names"
         if not value:
             raise UnavailableError(Reason.NOT_FOUND, f"the secret {name} is missing or empty", expected=expected)
         values[name] = Secret(value, variable=isinstance(source, str))

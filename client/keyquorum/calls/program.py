@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import inspect
 import io
 import os
@@ -18,7 +19,14 @@ VALUE = "value.pickle"
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
+    def reducer_override(self, value: object) -> Any:
+        if isinstance(value, functools.cached_property):  # in Python 3.11, it has a lock
+            return functools.cached_property, (value.func,), {"attrname": value.attrname}
+        return super().reducer_override(value)
+
+
+class ValuePickler(CodePickler):
     def persistent_id(self, value: Any) -> tuple[bool, bytes] | None:
         """Write NumPy's arrays and numbers in its own format, which can be read without running code."""
         numpy = sys.modules.get("numpy")
@@ -31,15 +39,21 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return isinstance(value, numpy.generic), file.getvalue()
 
 
-def main() -> None:
-    if sys.argv[1] != PYTHON:
-        sys.exit(f"The function is for Python {sys.argv[1]}. Call it from Python {PYTHON}, which the worker has.")
-    function, arguments, keywords = pickle.loads(Path(CALL).read_bytes())  # noqa: S301 - from the job's owner
+def require_python(version: str) -> None:
+    if version != PYTHON:
+        sys.exit(f"The function is for Python {version}. Call it from Python {PYTHON}, which the worker has.")
+
+
+def call(function: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any:
     value = function(*arguments, **keywords)
-    if inspect.iscoroutine(value):
-        value = asyncio.run(value)
+    return asyncio.run(value) if inspect.iscoroutine(value) else value
+
+
+def main() -> None:
+    require_python(sys.argv[1])
+    value = call(*pickle.loads(Path(CALL).read_bytes()))  # noqa: S301 - from the job's owner
     with Path(os.environ["KEYQUORUM_OUTPUT"], VALUE).open("wb") as file:
-        _Pickler(file).dump(value)
+        ValuePickler(file).dump(value)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,116 @@
+"""The options and the folder of a job that calls Python functions."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+import cloudpickle
+
+from keyquorum.aio import AsyncClient
+from keyquorum.cluster.arguments import wrong
+from keyquorum.jobs.submit import resources_of
+from keyquorum.jobs.submitted import SubmittedJob
+from keyquorum.legacy.protocol import protocol_of
+from keyquorum_core.job.manifest import Resources
+from keyquorum_runtime.disk.files import read_bytes
+
+__all__ = ["FunctionJob", "Packages", "files_of", "source"]
+
+Packages = str | Sequence[str] | os.PathLike[str]
+"""Lines of a requirements.txt, or the ``Path`` of a requirements file, a lock file or a folder of wheels."""
+_MAX_MODULE: Final = 64 << 20
+_RESOURCES: Final = frozenset(each.name for each in fields(Resources))
+_OPTIONS: Final = frozenset(inspect.signature(AsyncClient.submit).parameters) - {
+    "self",
+    "folder",
+    "entrypoint",
+    "packages",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class FunctionJob:
+    """``options`` are arguments of ``submit``."""
+
+    packages: Sequence[str] | os.PathLike[str]
+    allow_pickle: bool
+    options: dict[str, Any]
+
+    @staticmethod
+    def read(
+        caller: str, packages: Packages, allow_pickle: bool, given: Mapping[str, Any], defaults: Resources
+    ) -> FunctionJob:
+        """``given`` can also have the members of :class:`Resources`. Raises :class:`MalformedError`."""
+        if unknown := sorted(set(given) - _OPTIONS - _RESOURCES):
+            raise wrong(f"option of {caller}", ", ".join(sorted(_OPTIONS | _RESOURCES)), unknown[0])
+        options = {name: value for name, value in given.items() if name in _OPTIONS}
+        members = {name: value for name, value in given.items() if name in _RESOURCES}
+        options["resources"] = resources_of(members, resources_of(given.get("resources"), defaults) or defaults)
+        return FunctionJob([packages] if isinstance(packages, str) else packages, allow_pickle, options)
+
+    async def submit(
+        self, client: AsyncClient, files: Mapping[str, bytes], entrypoint: Sequence[str], name: str, **more: Any
+    ) -> SubmittedJob:
+        """Submit ``files`` with cloudpickle and the packages. ``name`` counts unless the options have one."""
+        options = {"classification": os.environ.get("KEYQUORUM_CLASSIFICATION"), **self.options, **more}
+        if not options["classification"]:
+            raise wrong("classification", "an argument, or KEYQUORUM_CLASSIFICATION", None)
+        options["key"] = options.get("key") or os.environ.get("KEYQUORUM_KEY") or await _only_key(client)
+        if protocol_of(client.profile.roster).job_names:
+            options.setdefault("name", name)
+        with tempfile.TemporaryDirectory(prefix="keyquorum-function-") as temporary:
+            folder = Path(temporary)
+            await asyncio.to_thread(_write, folder, files)
+            if isinstance(self.packages, os.PathLike):
+                options["packages"] = self.packages
+            elif self.packages:
+                options["packages"] = folder / "requirements.txt"
+                options["packages"].write_text("\n".join(self.packages), "utf-8")
+            return await client.submit(folder, entrypoint=entrypoint, **options)
+
+
+def source(name: str) -> bytes:
+    """A file of this package, for a job's folder."""
+    return Path(__file__).with_name(name).read_bytes()
+
+
+def files_of(modules: object) -> dict[str, bytes]:
+    """The Python files of top-level modules and packages, for a job's folder. Raises :class:`MalformedError`."""
+    expected = "a list of imported top-level modules or packages with Python files"
+    if not isinstance(modules, list | tuple):
+        raise wrong("modules", expected, modules)
+    files: dict[str, Path] = {}
+    for module in modules:
+        path = Path(getattr(module, "__file__", None) or "")
+        if not isinstance(module, ModuleType) or "." in module.__name__ or path.suffix != ".py":
+            raise wrong("modules", expected, module)
+        if path.name == "__init__.py":
+            files |= {
+                f"{module.__name__}/{each.relative_to(path.parent).as_posix()}": each
+                for each in path.parent.rglob("*.py")
+            }
+        else:
+            files[f"{module.__name__}.py"] = path
+    return {name: read_bytes(path, f"the module {name}", _MAX_MODULE) for name, path in files.items()}
+
+
+def _write(folder: Path, files: Mapping[str, bytes]) -> None:
+    library = Path(cloudpickle.__file__).parent.glob("*.py")  # both sides need the same version
+    for name, data in {**files, **{f"cloudpickle/{file.name}": file.read_bytes() for file in library}}.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data)
+
+
+async def _only_key(client: AsyncClient) -> str:
+    names = [each.key_id for each in await client.keys()]
+    if len(names) != 1:
+        raise wrong("key", f"an argument, or KEYQUORUM_KEY: one of {', '.join(names[:20])}", None)
+    return names[0]

@@ -1,0 +1,180 @@
+"""One job of an executor: waits for its worker, verifies it, and gives it calls until one of them ends."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from keyquorum.aio import AsyncClient
+from keyquorum.calls.frames import Conversation
+from keyquorum.calls.pool import Pool
+from keyquorum.cluster.session import Session
+from keyquorum.jobs.channel import AttestedChannel, Dialer, Proven
+from keyquorum.jobs.job import FINAL_STATES, own_manifest
+from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
+from keyquorum.jobs.outcomes.results import JobFailedError
+from keyquorum.jobs.outcomes.verify import verify_worker
+from keyquorum.jobs.wait_reasons import log_reasons
+from keyquorum_core.crypto.hpke import suite_of
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, printable
+from keyquorum_core.job.manifest import Manifest, subject
+from keyquorum_core.release.job_binding import JobBinding
+from keyquorum_protos.v1.coordinator_pb2 import GetJobRequest
+from keyquorum_runtime.rpc.claimed import hint
+
+__all__ = ["WarmJob"]
+
+_LOG = logging.getLogger("keyquorum")
+_FIRST_ATTEMPTS: Final = 120
+_LATER_ATTEMPTS: Final = 40
+_QUIET_ATTEMPTS: Final = 10
+_ATTEMPT_SECONDS: Final = 0.5
+_CANCEL_SECONDS: Final = 15.0
+
+
+class WarmJob:
+    """A job that was submitted with the channel and the executor's program."""
+
+    def __init__(self, client: AsyncClient, session: Session, job_id: str, manifest: Manifest) -> None:
+        self._client = client
+        self._session = session
+        self._manifest = manifest
+        self.id = job_id
+        self.was_ready = False
+        """Whether it has run its initializer."""
+        self._has_ended = False
+        self._recipient = ""
+        self._told = ""
+
+    async def serve(self, pool: Pool, initializer: list[bytes], *, allow_pickle: bool) -> None:
+        """Returns when the job has left by itself. Raises the reason why it is of no more use."""
+        connection = self._session.connection("owner")
+        dialer = Dialer(connection.own_channel, connection.error, self._session.clock)
+        try:
+            while not self._has_ended:
+                with closing(await self._reach(dialer)) as channel:
+                    self._note_machine(channel.proven.worker.leaf.recipient_sha256)
+                    await self._converse(Conversation(channel, allow_pickle=allow_pickle), pool, initializer)
+        finally:
+            await dialer.close()
+
+    def _note_machine(self, recipient: str) -> None:
+        if self.was_ready and recipient != self._recipient:
+            _LOG.warning("job %s was started again, so later calls run without its state", self.id)
+        self._recipient = recipient
+
+    async def _converse(self, conversation: Conversation, pool: Pool, initializer: list[bytes]) -> None:
+        try:
+            failure = await conversation.start(initializer)
+        except UnavailableError:  # no call is lost, and the job's state shows what has happened
+            await asyncio.sleep(_ATTEMPT_SECONDS)
+            return
+        if failure is not None:
+            failure.add_note(f"The initializer of job {self.id} has failed.")
+            self.was_ready = False
+            raise failure
+        self.was_ready = True
+        self._told = ""
+        lane = pool.open_lane()
+        try:
+            await conversation.serve(pool, lane)
+        except BaseException as error:
+            pool.close_lane(lane, partial(self._lost, error))
+            if not isinstance(error, UnavailableError):
+                raise
+            _LOG.warning("warning: the channel to job %s has ended: %s", self.id, error.message)
+        else:
+            self._has_ended = True
+            pool.close_lane(lane, None)
+
+    def _lost(self, cause: BaseException) -> KeyquorumError:
+        is_known = isinstance(cause, KeyquorumError)
+        return UnavailableError(
+            cause.reason if isinstance(cause, KeyquorumError) else Reason.UNAVAILABLE,
+            f"the channel to job {self.id} ended before this call was answered, so it may or may not have run: "
+            + (cause.message if isinstance(cause, KeyquorumError) else "the executor was stopped"),
+            next_step=f"Submit it again if it may run twice. `keyquorum job logs {self.id}` shows a crash." * is_known,
+            details={"job": self.id},
+        )
+
+    async def _reach(self, dialer: Dialer) -> AttestedChannel:
+        """Only attempts count that are made while the coordinator says that the job runs."""
+        owner = await self._session.unlocked("owner")
+        key = owner.recipient_for(suite_of(self._manifest.owner_hpke))
+        attempts = _LATER_ATTEMPTS if self.was_ready else _FIRST_ATTEMPTS
+        while True:
+            await self._wait_until_running()
+            began = time.monotonic()
+            try:
+                return await dialer.open(self.id, self._verify, key)
+            except UnavailableError as error:
+                attempts -= 1
+                if attempts % _LATER_ATTEMPTS == _LATER_ATTEMPTS - _QUIET_ATTEMPTS:
+                    self._tell(error)
+                if not attempts:
+                    step = "If the coordinators have different addresses, the worker needs `other_coordinators`."
+                    error.next_step = error.next_step or step
+                    raise
+            await asyncio.sleep(began + _ATTEMPT_SECONDS - time.monotonic())
+
+    async def _wait_until_running(self) -> None:
+        connection = self._session.connection("owner")
+        began = time.monotonic()
+        telling = asyncio.create_task(log_reasons(connection, self.id))
+        try:
+            while True:
+                with connection.waiting(self._manifest.not_after):
+                    state = hint(
+                        await connection.unary(connection.jobs.Get, GetJobRequest(job_id=self.id), waits=self._tell)
+                    ).state
+                if state == "running":
+                    return
+                if state in FINAL_STATES:
+                    self._has_ended = True
+                    raise await self._why_ended()
+                await asyncio.sleep(min(2.0, 0.02 + (time.monotonic() - began) / 10))
+        finally:
+            telling.cancel()
+
+    def _tell(self, error: KeyquorumError) -> None:
+        if error.message != self._told:
+            self._told = error.message
+            _LOG.warning("calls wait for job %s: %s", self.id, error.message)
+
+    async def _why_ended(self) -> KeyquorumError:
+        try:
+            async with self._client.result(self.id):
+                return StateError(Reason.STATE, f"job {self.id} has ended without a call", details={"job": self.id})
+        except JobFailedError as error:
+            error.add_note(printable(error.result.log[-4096:].decode("utf-8", "replace")))
+            return error
+        except KeyquorumError as error:
+            return error
+
+    async def _verify(self, proof: bytes) -> Proven:
+        session = self._session
+        connection = session.connection("owner")
+        outcome = outcome_from_bytes(proof)
+        manifest, payload = own_manifest(outcome.manifest, self._manifest.owner_identity, self.id)
+        binding = JobBinding(self.id, subject(payload), manifest.key_id, manifest.epoch)
+        # The coordinator could hide all later rosters, and make proofs with the stolen keys of this one.
+        await session.keep_up(manifest.key_id)
+        worker = await session.verified(connection, manifest, partial(verify_worker, outcome, manifest, binding))
+        record = await session.certified(connection, manifest.key_id, manifest.epoch)
+        return Proven(manifest, worker, record.policy.lease_seconds)
+
+    async def cancel(self) -> None:
+        """Free the job's worker. A failure is only logged."""
+        if self._has_ended:
+            return
+        try:
+            async with asyncio.timeout(_CANCEL_SECONDS):
+                await self._client.cancel(self.id, why="its executor no longer needs it")
+        except StateError:  # it has ended meanwhile
+            pass
+        except (KeyquorumError, TimeoutError, RuntimeError):  # an exiting Python starts no thread
+            _LOG.warning("warning: job %s may not be cancelled. It ends by itself when it is idle", self.id)

@@ -1,0 +1,101 @@
+"""``keyquorum service connect``: a local port that leads to an attested service."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from keyquorum.cli.ui import output
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.listeners.ports import parse_address
+
+if TYPE_CHECKING:
+    from keyquorum.jobs.channel import Proven
+
+__all__ = ["connect"]
+
+
+def connect(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The public file from the service's owner.")],
+    listen: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="The local port. Its traffic is not encrypted. 0 is a free one.")
+    ] = "127.0.0.1:0",
+    allow_development: Annotated[
+        bool, typer.Option("--allow-development", help="Accept simulated hardware, which protects nothing.")
+    ] = False,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Open a local port that leads to a service on an attested machine.
+
+    This needs no profile. Each connection is encrypted up to the machine, whose proof is verified first.
+    """
+    from keyquorum.jobs.services.forwarding import Forwarder
+    from keyquorum.jobs.services.public_file import PublicFile
+
+    public = PublicFile.parse(read_bytes(file, "the service's public file", PublicFile.MAX_BYTES).strip())
+    host, port = parse_address(listen, "--listen")
+    try:
+        listener = socket.create_server(
+            (host.strip("[]"), port), family=socket.AF_INET6 if ":" in host else socket.AF_INET
+        )
+    except OSError as error:
+        raise UnavailableError(Reason.UNAVAILABLE, f"can't listen on {listen}", actual=error.strerror) from None
+    address = f"{host}:{listener.getsockname()[1]}"
+
+    def ready() -> None:
+        if as_json:
+            output.emit({"ready": True, "address": address})
+        else:
+            output.line(f"listening on {address}; Ctrl-C ends it")
+
+    async def serve() -> None:
+        shown = partial(_show, as_json=as_json)
+        forwarder = Forwarder(public, allow_development=allow_development, attested=shown, failed=_note_failure)
+        serving = asyncio.create_task(forwarder.serve(listener, ready))
+        for number in (signal.SIGINT, signal.SIGTERM):
+            with suppress(NotImplementedError):  # Windows
+                asyncio.get_running_loop().add_signal_handler(number, serving.cancel)
+        with suppress(asyncio.CancelledError):
+            await serving
+
+    with listener:
+        asyncio.run(serve())
+
+
+def _note_failure(error: KeyquorumError) -> None:
+    output.note(f"a connection failed: {error}")
+
+
+def _show(proven: Proven, *, as_json: bool) -> None:
+    manifest, worker = proven.manifest, proven.worker
+    is_public = not manifest.options.private
+    if as_json:
+        output.emit(
+            {
+                "service": f"{manifest.owner}/{manifest.service.name}",
+                "id": worker.leaf.job_id,
+                "owner_fingerprint": manifest.owner_identity.fingerprint,
+                "custodians": list(worker.custodians),
+                "development": worker.leaf.development,
+                "entrypoint": list(manifest.entrypoint) if is_public else None,
+                "files": {each.name: each.digest for each in manifest.subjects} if is_public else None,
+            }
+        )
+        return
+    output.line(f"service   {manifest.owner}/{manifest.service.name}, version {worker.leaf.job_id}")
+    output.line(f"attested  by {', '.join(worker.custodians)}")
+    if is_public:
+        output.line(f"command   {' '.join(manifest.entrypoint)}")
+        for each in manifest.subjects:
+            if not each.name.startswith("~"):
+                output.line(f"file      {each.digest}  {each.name}")
+    if worker.leaf.development:
+        output.note("warning: the hardware is simulated, so its host can read everything")

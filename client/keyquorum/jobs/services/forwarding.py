@@ -1,0 +1,109 @@
+"""Gives a service's users a local port. Each connection gets a channel of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NoReturn
+
+from keyquorum.jobs.channel import AttestedChannel, Dialer, Proven
+from keyquorum.jobs.services.public_file import PublicFile
+from keyquorum_core.cache import Cache
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.operators.roster import Roster
+from keyquorum_runtime.caller.channel import carry, reset
+from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.tls.connections import OWN_CONNECTION, TlsIdentity, connector, dns_name
+from keyquorum_runtime.waiting import end_tasks
+
+__all__ = ["Forwarder"]
+
+_PATIENCE_SECONDS: Final = 15.0
+_PAUSE_SECONDS: Final = 0.25
+_MAX_CONNECTIONS: Final = 256
+
+
+class Forwarder:
+    """``attested`` gets each machine and version once. ``failed`` gets the error of each connection that has one."""
+
+    def __init__(
+        self,
+        file: PublicFile,
+        *,
+        allow_development: bool,
+        attested: Callable[[Proven], None],
+        failed: Callable[[KeyquorumError], None],
+    ) -> None:
+        self._file = file
+        self._target = file.target
+        self._allow_development = allow_development
+        self._attested = attested
+        self._failed = failed
+        self._verified: Cache[bytes, Proven] = Cache(64)
+        self._machines: Cache[str, bool] = Cache(1024)
+        roster = Roster.parse(file.roster)
+        connect = connector(
+            file.address, dns_name(roster.cluster, "coordinator", file.coordinator_name), *OWN_CONNECTION
+        )
+        roots = tuple(pem.encode() for pem in roster.coordinator_tls)
+        explain = partial(from_rpc_error, peer=f"the coordinator at {file.address}")
+        self._dialer = Dialer(partial(connect, TlsIdentity(b"", b""), roots), explain, time.time)
+
+    async def serve(self, listener: socket.socket, ready: Callable[[], None]) -> NoReturn:
+        """Verify the service, call ``ready``, and serve until cancelled. Raises the error of the first channel."""
+        tasks: set[asyncio.Task[None]] = set()
+        try:
+            (await self._open()).close()
+            ready()
+            listener.setblocking(False)
+            while True:
+                if len(tasks) >= _MAX_CONNECTIONS:
+                    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                local, _ = await asyncio.get_running_loop().sock_accept(listener)
+                task = asyncio.create_task(self._forward(local))
+                tasks.add(task)
+                task.add_done_callback(tasks.discard)
+        finally:
+            await end_tasks(tasks)
+            await self._dialer.close()
+
+    async def _forward(self, local: socket.socket) -> None:
+        try:
+            channel = await self._open()
+            try:
+                await carry(channel, local)
+            finally:
+                channel.close()
+        except KeyquorumError as error:
+            self._failed(error)
+        finally:
+            reset(local)
+
+    async def _open(self) -> AttestedChannel:
+        deadline = time.monotonic() + _PATIENCE_SECONDS
+        while True:
+            try:
+                return await self._dialer.open(self._target, self._verify, None)
+            except UnavailableError as error:
+                if time.monotonic() >= deadline:
+                    error.next_step = error.next_step or "Ask the service's owner whether an agent runs it."
+                    raise
+            await asyncio.sleep(_PAUSE_SECONDS)
+
+    async def _verify(self, proof: bytes) -> Proven:
+        proven = self._verified.use(proof) or self._file.verify(proof, int(time.time()))
+        leaf = proven.worker.leaf
+        if leaf.development and not self._allow_development:
+            raise RefusedError(
+                Reason.EVIDENCE_TYPE,
+                "the service runs on simulated hardware, so its host can read everything",
+                next_step="For a trial, add --allow-development.",
+            )
+        self._verified[proof] = proven
+        if self._machines.use(leaf.recipient_sha256) is None:
+            self._machines[leaf.recipient_sha256] = True
+            self._attested(proven)
+        return proven
