@@ -5,6 +5,7 @@ A role's dependencies are installed only with its extra. Without it, the command
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 
 from keyquorum_core.errors import Reason, UnavailableError
@@ -35,6 +36,8 @@ def admission() -> None:
 
 def _run(module: str, extra: str) -> None:
     try:
+        if "--version" in sys.argv[1:2]:  # it loads none of the role's packages
+            _require_packages(extra)
         import_module(module).main()
     except ModuleNotFoundError as error:
         if (error.name or "").startswith("keyquorum"):
@@ -46,3 +49,14 @@ def _run(module: str, extra: str) -> None:
             next_step=f"Install the extra '{extra}', as docs/guides/setup/install.md describes.",
         )
         refuse(missing, as_json=False)
+
+
+def _require_packages(extra: str) -> None:
+    """Raises :class:`ModuleNotFoundError` for the first package of the extra that is not installed."""
+    from importlib import metadata
+
+    from packaging.requirements import Requirement
+
+    for needed in map(Requirement, metadata.requires("keyquorum") or ()):
+        if needed.marker is not None and needed.marker.evaluate({"extra": extra}):
+            metadata.distribution(needed.name)

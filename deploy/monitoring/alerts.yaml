@@ -143,6 +143,12 @@ groups:
         annotations:
           summary: The custodian cannot release keys. Check its disk and its hardware module.
           manual: docs/guides/custodian/custodian.md
+      - alert: KeyquorumQuotaHalfUsed
+        expr: keyquorum_custodian_quota_used >= 0.5
+        labels: {severity: warning}
+        annotations:
+          summary: An owner has used half of its releases for an hour. keyquorum cluster status names it.
+          manual: docs/guides/operator/capacity.md#quotas
       - alert: KeyquorumLedgerNotCosigned
         expr: time() - keyquorum_custodian_ledger_witnessed > 300 and keyquorum_custodian_sealed == 0
         for: 2m

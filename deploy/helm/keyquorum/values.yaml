@@ -16,6 +16,7 @@ coordinator:
   databaseSecret: "" # an existing Secret with the key "password"
   store: "" # fixed: an object store, such as s3://BUCKET/PREFIX; empty for the volume
   workloads: false # fixed: true opens port 7445, where workloads log in
+  channels: false # fixed: true opens port 7446, where users connect to services
 custodian:
   id: "" # fixed
   jurisdiction: "" # fixed

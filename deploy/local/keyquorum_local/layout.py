@@ -36,6 +36,7 @@ from keyquorum_core.attestation.development import (
 from keyquorum_core.crypto.keywrap import MIN_MEMLIMIT, load_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
@@ -76,8 +77,11 @@ CLUSTER = "local"
 SERVICES = (
     '@id("services") permit (principal, action == Action::"egress", resource) when { context.destination == "*" };'
 )
+EXECUTORS = (
+    '@id("executors") permit (principal, action == Action::"egress", resource)'
+    f' when {{ context.destination == "{CHANNEL}" }};'
+)
 _MARKER = "cluster.json"
-_RELEASES_PER_HOUR = 1_000_000  # each slot of a batch counts as a release
 
 Spawn = Callable[..., "subprocess.Popen[str]"]
 """Starts a process, like :class:`subprocess.Popen`."""
@@ -300,7 +304,6 @@ def _init_custodian(
         admin_listen=admin,
         metrics_listen=metrics,
         connect_to=(f"127.0.0.1:{connect_to}",) if connect_to else (),
-        releases_per_owner_per_hour=_RELEASES_PER_HOUR,
     )
     passphrase = secrets.token_urlsafe(24)
     cost: dict[str, Any] = {"opslimit": 1, "memlimit": MIN_MEMLIMIT} if temporary else {}
@@ -314,7 +317,14 @@ def _init_coordinator(layout: Layout, ports: Sequence[int], now: int) -> None:
 
     listen, metrics, ledger = (f"127.0.0.1:{port}" for port in ports)
     config = CoordinatorConfig(
-        layout.coordinator, "main", CLUSTER, listen, metrics, ledger_listen=ledger, blocks_listen="127.0.0.1:0"
+        layout.coordinator,
+        "main",
+        CLUSTER,
+        listen,
+        metrics,
+        ledger_listen=ledger,
+        blocks_listen="127.0.0.1:0",
+        channels_listen="127.0.0.1:0",
     )
     initialise(config, now=now)
 
@@ -359,10 +369,10 @@ def _sign_roster(layout: Layout, operator: Identity, quorum: Mapping[str, object
 
 
 def policy_files() -> dict[str, str]:
-    """The cluster's policy: :data:`CONTROLS`, with simulated hardware and services in each classification."""
+    """The cluster's policy: :data:`CONTROLS`, with simulated hardware, services and executors in each class."""
     controls = load_controls(CONTROLS)
     rows = tuple(replace(row, development_hardware=True) for row in controls.rows)
-    return {**compile_controls(replace(controls, rows=rows)), "services.cedar": SERVICES}
+    return {**compile_controls(replace(controls, rows=rows)), "services.cedar": SERVICES, "executors.cedar": EXECUTORS}
 
 
 def _install_policies(layout: Layout, operator: Identity, lineage: Lineage, now: int) -> None:

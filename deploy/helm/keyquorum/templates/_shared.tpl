@@ -76,7 +76,7 @@ securityContext: {{ include "keyquorum.podSecurity" . }}
 
 {{/* The ports that other organisations reach, by name. */}}
 {{- define "keyquorum.ports" -}}
-{{- if eq .Values.role "coordinator" }}{api: 7443, board: 7444, ledger: 7480{{ if not .Values.coordinator.store }}, blocks: 7410{{ end }}{{ if .Values.coordinator.workloads }}, workloads: 7445{{ end }}}{{ else if eq .Values.role "gateway" }}{https: 8200}{{ else }}{api: 7443}{{ end }}
+{{- if eq .Values.role "coordinator" }}{api: 7443, board: 7444, ledger: 7480{{ if not .Values.coordinator.store }}, blocks: 7410{{ end }}{{ if .Values.coordinator.workloads }}, workloads: 7445{{ end }}{{ if .Values.coordinator.channels }}, channels: 7446{{ end }}}{{ else if eq .Values.role "gateway" }}{https: 8200}{{ else }}{api: 7443}{{ end }}
 {{- end }}
 
 {{/* The command that creates the role's folder. It ends at once if that was done before. */}}
@@ -94,6 +94,9 @@ securityContext: {{ include "keyquorum.podSecurity" . }}
 {{- end }}
 {{- if .coordinator.workloads }}
 - --workloads-listen=0.0.0.0:7445
+{{- end }}
+{{- if .coordinator.channels }}
+- --channels-listen=0.0.0.0:7446
 {{- end }}
 {{- range $name, $value := pick .coordinator "database" "store" }}
 {{- if $value }}

@@ -35,12 +35,12 @@
 {{- $before := dict }}
 {{- range .spec.template.spec.initContainers }}
 {{- if eq .name "join" }}
-{{- range .args }}{{ $pair := splitn "=" 2 . }}{{ $_ := set $before $pair._0 $pair._1 }}{{ end }}
+{{- range .args }}{{ $pair := splitn "=" 2 . }}{{ $_ := set $before (trimSuffix "-listen" $pair._0) $pair._1 }}{{ end }}
 {{- end }}
 {{- end }}
 {{- $now := dict }}
-{{- range include "keyquorum.firstStart" $ | fromYamlArray }}{{ $pair := splitn "=" 2 . }}{{ $_ := set $now $pair._0 $pair._1 }}{{ end }}
-{{- $fixed := list "cluster" "database" "store" "id" "jurisdiction" "sealing" "token" "evidence" }}
+{{- range include "keyquorum.firstStart" $ | fromYamlArray }}{{ $pair := splitn "=" 2 . }}{{ $_ := set $now (trimSuffix "-listen" $pair._0) $pair._1 }}{{ end }}
+{{- $fixed := list "cluster" "database" "store" "workloads" "channels" "id" "jurisdiction" "sealing" "token" "evidence" }}
 {{- if and (dig "status" "readyReplicas" 0 .) (ne $.Values.role "worker") }}
 {{- $fixed = concat $fixed (list "address" "words") }}
 {{- end }}
