@@ -90,11 +90,13 @@ simulate: $(STAMP)
 mutants: $(STAMP)
 	$(BIN)/python -m tests.mutants $(MUTANTS)
 
+# The figures of docs/performance.md. It needs root, and a machine with nothing else to do.
 bench: $(STAMP)
-	scripts/interop_programs.sh vault age
+	scripts/system_packages.sh wg:wireguard-tools
+	scripts/interop_programs.sh vault age dask minio mc
 	$(BIN)/python -m benchmarks
 
-# The headline figures, in five minutes.
+# The commands beside their peers, in a few minutes.
 .PHONY: bench-quick
 bench-quick: $(STAMP)
 	scripts/interop_programs.sh vault age
@@ -111,7 +113,8 @@ flips: $(STAMP)
 	KEYQUORUM_EVERY_BIT=1 $(PYTEST) --all-cases -n 2 tests/adversarial/evidence/test_bit_flips.py
 
 # The tests that take minutes, and all cases of sampled ones: a kill at every write, a lie at every call, mixed releases.
-soak: test-programs
+soak: $(STAMP)
+	scripts/system_packages.sh slurmd:slurmd slurmctld:slurmctld sbatch:slurm-client munged:munge
 	$(PYTEST) $(IN_PARALLEL) --tier soak
 	scripts/interop_programs.sh
 	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) --tier soak tests/interop
@@ -170,7 +173,9 @@ images: $(STAMP)
 	$(BIN)/python -m deploy.images $(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)
 
 # Runs a job in a cluster of these images, and builds them again to compare the bytes. It needs root, and takes minutes.
-test-images: images
+test-images: $(STAMP)
+	scripts/system_packages.sh buildah:buildah mmdebstrap:mmdebstrap
+	$(MAKE) images
 	KEYQUORUM_IMAGE_OPTIONS="$(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)" \
 		$(BIN)/python -m pytest $(TEST_OPTIONS) --tier images tests/deploy/test_images.py
 

@@ -22,12 +22,23 @@ programs() {
     provide conda   "age=1.3.1"                                            "age age-keygen"                                "age"
     provide debian  "prometheus"                                           "prometheus promtool"                           "monitoring"
     provide conda   "minio-server"                                         "minio"                                         "S3 stores"
+    provide conda   "minio-client"                                         "mc"                                            "the store's benchmark"
     provide npm     "azurite@3.35.0"                                       "azurite-blob"                                  "Azure stores"
+    provide pypi    "prefect==3.10.0"                                      "prefect"                                       "orchestrators"
+    provide pypi    "distributed==2026.11.0 numpy"                         "dask"                                          "the executor's benchmark"
 }
 
 from_conda() { micromamba create --yes --quiet --prefix "$folder" --override-channels --channel conda-forge "$@"; }
 
 from_npm() { npm install --prefix "$folder" --no-audit --no-fund --no-update-notifier --ignore-scripts "$@"; }
+
+# The tests import keyquorum from .venv into this environment, so both need the same Python.
+from_pypi() {
+    local python
+    python=$(dirname "$0")/../.venv/bin/python
+    [ -x "$python" ] || python=python3
+    "$python" -m venv "$folder" && "$folder/bin/python" -m pip install --disable-pip-version-check --no-compile "$@"
+}
 
 # The packages are only unpacked, because installing them would start their servers. Dependencies are not fetched.
 from_debian() (

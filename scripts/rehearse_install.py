@@ -59,6 +59,15 @@ def read_steps() -> dict[str, list[str]]:
     return steps
 
 
+def host_numbers(steps: Mapping[str, Sequence[str]]) -> dict[str, int]:
+    """The last number of each party's address. A server has the one in its command, and people get others."""
+    numbers = {}
+    for spare, (name, own_steps) in enumerate(steps.items(), 100):
+        announced = re.search(rf"--address {re.escape(NETWORK)}(\d+)", own_steps[0])
+        numbers[name] = int(announced[1]) if announced else spare
+    return numbers
+
+
 @dataclass
 class Party:
     """``prefix`` runs a command in the party's namespace. ``screen`` is everything that its terminals showed."""
@@ -126,9 +135,11 @@ class Rehearsal:
         return str(found[0])
 
     def start(
-        self, name: str, command: str, show: Callable[[str], None] = lambda _: None
+        self, name: str, command: str, show: Callable[[str], None] = lambda _: None, status: int = 0
     ) -> tuple[subprocess.Popen[bytes], threading.Thread]:
-        """Types a command in a new terminal. The thread answers its questions, and passes its output to ``show``."""
+        """Types a command in a new terminal. The thread answers its questions, and passes its output to ``show``.
+
+        The rehearsal ends if the command fails with another status than ``status``."""
         party = self.parties[name]
         if self._closed.is_set():
             raise RuntimeError("another command has failed")
@@ -146,17 +157,17 @@ class Rehearsal:
         )
         os.close(theirs)
         party.processes.append(process)
-        person = threading.Thread(target=self._attend, args=(party, ours, process, show), daemon=True)
+        person = threading.Thread(target=self._attend, args=(party, ours, process, show, status), daemon=True)
         person.start()
         return process, person
 
-    def run(self, name: str, command: str) -> str:
+    def run(self, name: str, command: str, status: int = 0) -> str:
         """Runs a command to its end. Returns what its own terminal showed, without the party's other terminals."""
         party, pieces = self.parties[name], list[str]()
-        process, person = self.start(name, command, pieces.append)
+        process, person = self.start(name, command, pieces.append, status)
         person.join()
         shown = "".join(pieces)
-        if process.wait():
+        if process.wait() != status:
             raise RuntimeError(f"{name}: `{command}` ended with status {process.returncode}:\n{shown[-1500:]}")
         party.screen += f"ended: {command}\n"
         return shown
@@ -168,7 +179,7 @@ class Rehearsal:
             process.wait()
 
     def _attend(
-        self, party: Party, terminal: int, process: subprocess.Popen[bytes], show: Callable[[str], None]
+        self, party: Party, terminal: int, process: subprocess.Popen[bytes], show: Callable[[str], None], status: int
     ) -> None:
         unanswered = ""
         with suppress(OSError, RuntimeError):  # the command or the rehearsal has ended
@@ -181,7 +192,7 @@ class Rehearsal:
                         unanswered = ""
                         os.write(terminal, f"{self.filled(answer)}\n".encode())
         os.close(terminal)
-        if process.wait() > 0:  # the others would wait in vain
+        if 0 < process.wait() != status:  # the others would wait in vain
             self.close()
 
 
@@ -201,7 +212,7 @@ def _in_namespaces(folder: Path) -> int:
     """Runs in new mount and network namespaces, so that nothing of this remains afterwards."""
     commands = ["mount -t tmpfs none /run", "ip link add switch up type bridge"]
     parties = {}
-    for number, name in enumerate(read_steps(), 1):
+    for name, number in host_numbers(read_steps()).items():
         commands += [
             f"ip netns add {name}",
             f"ip link add port{number} up master switch type veth peer name eth0 netns {name}",

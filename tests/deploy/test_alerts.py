@@ -36,6 +36,7 @@ CASES = [  # series, when healthy, with the fault, alert
     (CU + "quarantined", ZERO, ONE, "Quarantine"),
     (CU + "operator_recovery", ZERO, SOON, "OperatorsBeingReplaced"),
     (CU + "development_hardware_trusted", ZERO, ONE, "DevelopmentHardwareTrusted"),
+    (CU + "quota_used", "0.4+0x30", ONE, "QuotaHalfUsed"),
     (CU + "sealed", ZERO, ONE, "Sealed"),
     (CU + "serving", ONE, ZERO, "NotServing"),
     (CU + "ledger_witnessed", NOW, ZERO, "LedgerNotCosigned"),

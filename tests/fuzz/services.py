@@ -1,19 +1,29 @@
 """Targets for services and their agents."""
 
+import asyncio
 import json
 import tempfile
 from pathlib import Path
+from types import SimpleNamespace
 
+from keyquorum.calls import serving
+from keyquorum.calls.frames import Conversation
+from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.jobs.services.folder import read_service
+from keyquorum.jobs.services.public_file import PublicFile
+from keyquorum_core.channel import Hello, answer_hello
 from keyquorum_core.encoding.members import read_given
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.job.options import JobOptions
 from keyquorum_gpu_worker.agent.http_interface import SecretServer
 from keyquorum_gpu_worker.agent.settings import parse_settings
+from keyquorum_protos.v1.coordinator_pb2 import Outcome
+from scripts.vectors.owners.make_channel_vectors import KEYS
 from scripts.vectors.owners.make_service_vectors import case
 from tests.fuzz.target import Target
 from tests.support.software import write
 
+_KEY_BYTES = len(KEYS["worker"].public)
 SERVICE = (
     b'name = "a"\nshared = true\nclassification = "a"\nregions = "eu"\ndata = ["b/c"]\n[[machines]]\ntdx.image = "a"'
 )
@@ -25,7 +35,29 @@ def _service(data):
         return read_service(write(Path(folder), {"service.toml": data}))
 
 
+def _public_file():
+    return PublicFile("keyquorum.service.v1", "example.com:7446", "main", b"{}", b"{}", False, 600).payload()
+
+
+def _hello(data):
+    return answer_hello([data[:_KEY_BYTES], data[_KEY_BYTES:]], bytes(32), KEYS["worker"], KEYS["owner"].public)
+
+
+def _answers(data):
+    """What a job's program sends. Pickles can name any size, so only their frames are read."""
+    pieces = iter([data])
+
+    async def receive():
+        return next(pieces, b"")
+
+    return asyncio.run(Conversation(SimpleNamespace(receive=receive), allow_pickle=False)._read_frame())
+
+
 SERVICES = (
+    Target("service-public-file", PublicFile.parse, lambda: [_public_file()]),
+    Target("channel-proof", outcome_from_bytes, lambda: [Outcome(leaf=b"{}", evidence=b"{}").SerializeToString()]),
+    Target("channel-hello", _hello, lambda: [b"".join(Hello(bytes(32), KEYS["worker"].public).message)]),
+    Target("channel-answers", _answers, lambda: [serving.HEADER.pack(serving.VALUE, 2, 0) + b"N."]),
     Target("service-toml", _service, lambda: [SERVICE]),
     Target("agent-toml", lambda data: parse_settings(data, Path("/")), lambda: [AGENT]),
     Target(

@@ -15,6 +15,7 @@ from keyquorum_core.datasets.header import Description, Sealed
 from keyquorum_core.release.ciphertext import Header
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.slots import decode_columns
+from keyquorum_core.release.stock_copy import StockCopy
 from scripts.vectors.owners.make_small_vectors import ALICE, REQUEST, ciphertexts
 from tests.fuzz.target import Target
 
@@ -50,6 +51,7 @@ SMALL_SECRETS = (
     Target("small-ciphertext", Header.parse, lambda: [bytes.fromhex(each["ciphertext"]) for each in ciphertexts()]),
     Target("slot-request", lambda data: KeyRequest.parse(data).slot_ids(), lambda: [REQUEST.payload()]),
     Target("slot-share", lambda data: decode_columns(data, (0, 2), 2), lambda: [bytes(128)]),
+    Target("stock-copy", StockCopy.parse, lambda: [StockCopy("0" * 64, bytes(40)).payload()]),
     Target("slot-stock", _stock, lambda: [bytes(80)], examples=20),
     Target(
         "bech32", lambda data: bech32.decode("a", data.decode("latin-1")), lambda: [bech32.encode("a", b"x").encode()]

@@ -2,11 +2,12 @@
 
 import json
 
+from keyquorum.admin.collateral.issuer_keys import read_keys
 from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.encoding.members import read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.operators.bulletin import Bulletin
-from keyquorum_core.workloads import Issuers, Login, read_token
+from keyquorum_core.workloads import IssuerKeys, Issuers, Login, read_token
 from scripts.vectors.owners import make_delegation_vectors as samples
 from tests.fuzz.target import Target
 
@@ -33,5 +34,7 @@ TEAMS = (
         lambda: [json.dumps(samples.issuers()).encode()],
     ),
     Target("workload-token", _token, lambda: [samples.token().encode()]),
+    Target("issuer-keys", IssuerKeys.parse, lambda: [samples.key_set().payload()]),
+    Target("published-keys", read_keys, lambda: [json.dumps({"keys": [samples.jwk()]}).encode()]),
     Target("login", Login.parse, lambda: [samples.login().payload()]),
 )

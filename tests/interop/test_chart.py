@@ -35,6 +35,7 @@ VALUES = {
             "database": "postgresql+psycopg://kq@db/kq",
             "databaseSecret": "db",
             "workloads": True,
+            "channels": True,
         },
         "storage": {"existingClaim": "shared"},
     },
@@ -99,6 +100,22 @@ def test_a_changed_value_takes_effect_or_is_refused(cluster):
     until(admitted, "a ready pod")
     assert "address is stored on the volume" in upgrade("address=192.0.2.2:7443", fails=True)
     upgrade("address=192.0.2.2:7443", "allowChange={address}")
+
+
+@pytest.mark.parametrize(("name", "port"), [("workloads", 7445), ("channels", 7446)])
+def test_a_port_that_the_volume_lacks_is_not_opened_unnoticed(cluster, name, port):
+    def upgrade(*values, fails=False):
+        settings = (f"--set={each}" for each in values)
+        return helm(cluster, "upgrade --install", name, "coordinator", *settings, fails=fails)
+
+    upgrade()
+    assert f"{name} is stored on the volume" in upgrade(f"coordinator.{name}=true", fails=True)
+    upgrade(f"coordinator.{name}=true", f"allowChange={{{name}}}")
+    ports = cluster.get(f"/api/v1/namespaces/keys/services/{name}")["spec"]["ports"]
+    assert {each["name"]: each["port"] for each in ports}[name] == port
+    pod = cluster.get(f"/apis/apps/v1/namespaces/keys/statefulsets/{name}")["spec"]["template"]["spec"]
+    assert f"--{name}-listen=0.0.0.0:{port}" in pod["initContainers"][0]["args"]
+    cluster.run("helm", "uninstall", name, "-n", "keys")
 
 
 def test_the_rules_of_the_chart_are_those_of_its_role(cluster, tmp_path):

@@ -1,5 +1,6 @@
 """The gateway as the KMS v2 plugin of a real API server."""
 
+import shutil
 import time
 from base64 import b64decode
 from contextlib import contextmanager
@@ -85,6 +86,19 @@ def test_secrets_stay_readable_through_a_rotation_and_restarts(tmp_path):
             assert count(gateway, "kms-decrypt") >= before + 2  # a quorum has decided on each stored key
             kubernetes.kubectl("replace -f -", text=kubernetes.kubectl("get secrets -A -o json"))
             assert b"etcd:v2" in in_etcd(kubernetes, "old")
+
+
+def test_an_api_server_starts_at_a_gateway_without_state_while_a_custodian_is_away(tmp_path):
+    with started(tmp_path) as (kubernetes, cluster, gateway):
+        with kubernetes.api_server(ENCRYPTED):
+            write(kubernetes, "old")
+        gateway.process.kill()
+        cluster.cluster.custodians["jp-1"].stop()
+        shutil.rmtree(cluster.layout.root / "state")
+        gateway.start()
+        with kubernetes.api_server(ENCRYPTED):
+            write(kubernetes, "new")
+            assert read(kubernetes, "old") == read(kubernetes, "new") == SECRET
 
 
 @pytest.mark.soak

@@ -2,7 +2,10 @@
 
 import json
 import os
+import re
+import shutil
 from base64 import b64decode
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import httpx
@@ -15,8 +18,9 @@ from keyquorum_local.layout import program
 from keyquorum_runtime.listeners.ports import choose_port
 from tests.support import forked
 from tests.support.cluster import deciding, operator_of
+from tests.support.outside.deployment import ROOT
 from tests.support.outside.programs import running, until
-from tests.support.outside.vault import QUIET, limited_token, real_vault, run, seal_status
+from tests.support.outside.vault import QUIET, ROOT_TOKEN, limited_token, real_vault, run, seal_status
 from tests.support.processes.gateway import Gateway, allow, b64, command, key_service
 
 SECRET = "a secret of the application 4711"
@@ -57,7 +61,8 @@ def scene(tmp_path_factory):
     folder = tmp_path_factory.mktemp("gateway")
     config = folder / "gateway.toml"
     token = allow(config, "tools", "app", "unseal", "missing")  # the cluster has no key "missing"
-    with key_service(folder, "app", "unseal") as cluster, Gateway(cluster, config, "--timeout=60s") as gateway:
+    options = "--timeout=60s", f"--listen=127.0.0.1:{choose_port()}"
+    with key_service(folder, "app", "unseal") as cluster, Gateway(cluster, config, *options) as gateway:
         variables = {"VAULT_ADDR": gateway.url, "VAULT_TOKEN": token}
         yield SimpleNamespace(cluster=cluster, config=config, gateway=gateway, token=token, variables=variables)
 
@@ -109,9 +114,22 @@ def test_the_vault_command(scene, tmp_path):
     assert vault("read -field=latest_version transit/keys/app") == "1"
     assert json.loads(vault("list -format=json transit/keys")) == ["app", "missing", "unseal"]
     assert "tools" in vault("token lookup")
+    assert vault("write -f -field=latest_version transit/keys/app") == "1"
+    assert "keyquorum key create missing" in vault("write -f transit/keys/missing", fails=True)
     assert "UNSEAL" in vault(f"write transit/decrypt/app ciphertext={ciphertext}", fails=True)
     assert "keyquorum key" in vault("write -f transit/keys/app/rotate", fails=True)
     assert "does not have this route" in vault("secrets list", fails=True)
+
+
+def test_vault_status_needs_no_token_and_vault_login_stores_one(scene, tmp_path):
+    def vault(*words):
+        return run(tmp_path, "vault", *words, VAULT_ADDR=scene.gateway.url)
+
+    assert json.loads(vault("status", "-format=json"))["sealed"] is False
+    assert "keyquorum" in vault("status")
+    assert "Success" in vault("login", scene.token)
+    assert (tmp_path / ".vault-token").read_text() == scene.token
+    assert vault("write", "-field=ciphertext", "transit/encrypt/app", f"plaintext={PLAIN}").startswith("vault:v1:")
 
 
 @pytest.mark.parametrize("kind", ["unix", "tls"])
@@ -163,10 +181,26 @@ def test_a_vault_unseals_itself_only_with_the_quorum(scene, tmp_path):
         cipher.set_oldest(2)
     with server(unsealed):
         assert seal_status(url)["type"] == "transit"
+    with new_machine(scene), server(unsealed):
+        assert vault("read -field=value cubbyhole/a", VAULT_TOKEN=root).strip() == "kept"
 
 
 def stored_keys(folder):
     return json.loads((folder / "data/core/hsm/_barrier-unseal-keys").read_text())["Value"]
+
+
+@contextmanager
+def new_machine(scene):
+    """One custodian is away, and the gateway comes back at its address without its state."""
+    away, gateway = scene.cluster.cluster.custodians["jp-1"], scene.gateway
+    gateway.process.stop()
+    away.stop()
+    shutil.rmtree(scene.cluster.layout.root / "state")
+    try:
+        gateway.start()
+        yield
+    finally:
+        scene.cluster.cluster.start([away])
 
 
 def test_opentofu_encrypts_its_state(scene, tmp_path):
@@ -180,6 +214,9 @@ def test_opentofu_encrypts_its_state(scene, tmp_path):
     assert ("encrypted_data" in json.loads(state), SECRET in state) == (True, False)
     assert tofu("output -raw secret") == SECRET
     assert "permission denied" in " ".join(tofu("output -no-color secret", fails=True, BAO_TOKEN="dummy").split())
+    with new_machine(scene):
+        assert tofu("output -raw secret") == SECRET
+        tofu("apply -auto-approve")
 
 
 @pytest.fixture
@@ -193,6 +230,9 @@ def python_client(scene, monkeypatch):
 def test_hvac(scene, python_client):
     transit = python_client.secrets.transit
     assert python_client.is_authenticated()
+    assert (python_client.sys.is_initialized(), python_client.sys.is_sealed()) == (True, False)
+    assert python_client.sys.read_health_status().status_code == 200
+    transit.create_key("app")
     ciphertext = transit.encrypt_data("app", PLAIN, associated_data="YQ==")["data"]["ciphertext"]
     assert transit.decrypt_data("app", ciphertext, associated_data="YQ==")["data"]["plaintext"] == PLAIN
     made = transit.generate_data_key("app", "plaintext")["data"]
@@ -223,6 +263,44 @@ def test_tink_wraps_its_data_keys(python_client):
     assert envelope.decrypt(ciphertext, b"row 1") == SECRET.encode()
     with pytest.raises(tink.TinkError):
         remote.decrypt(b"vault:v1:AAAA", b"")
+
+
+def test_the_guide_moves_files_and_ciphertexts_in_from_vault_and_out_again(scene, tmp_path):
+    page = (ROOT / "docs/guides/owner/from-vault.md").read_text()
+    token, move_in, move_out, files, raw = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    (tmp_path / "gateway.toml").symlink_to(scene.config)
+    (tmp_path / "secrets.yaml").write_text(f"password: {SECRET}\n")
+    lines = tmp_path / "ciphertexts.txt"
+    with real_vault(tmp_path, "app") as root:
+        old, new = str(root.base_url).rstrip("/"), scene.gateway.url
+        variables = {"VAULT_ADDR": old, "GATEWAY": new, "VAULT_TOKEN": ROOT_TOKEN}
+
+        def shell(script, **more):
+            return run(tmp_path, "bash", "-c", script, **variables, **more)
+
+        def opened_by(url):
+            """Only this server is named in the file, and it opens all."""
+            (named,) = yaml.safe_load((tmp_path / "secrets.yaml").read_text())["sops"]["hc_vault"]
+            assert (named["vault_address"], shell("sops decrypt secrets.yaml")) == (url, f"password: {SECRET}\n")
+            decrypt = f"vault write -address={url} -field=plaintext transit/decrypt/app ciphertext="
+            return [shell(decrypt + each) for each in lines.read_text().splitlines()]
+
+        shell(f"sops encrypt --in-place --hc-vault-transit {old}/v1/transit/keys/app secrets.yaml")
+        made = [root.put("/v1/transit/encrypt/app", json={"plaintext": each}).json() for each in (PLAIN, "YQ==")]
+        lines.write_text("\n".join(each["data"]["ciphertext"] for each in made))
+        variables["VAULT_TOKEN"] = shell(f'set -e\n{token}echo; echo "$VAULT_TOKEN"').split()[-1]
+        until(lambda: scene.gateway.call(variables["VAULT_TOKEN"], "keys", "LIST").is_success, "the new token")
+        missed = scene.gateway.call(scene.token, "decrypt/app", ciphertext=made[0]["data"]["ciphertext"])
+        assert "MALFORMED: keyquorum has not made this ciphertext: it is from a Vault" in missed.text
+
+        before = lines.read_text()
+        shell(move_out + raw, fails=True)  # the wrong direction loses nothing
+        assert lines.read_text() == before
+        for direction, url in ((move_in, new), (move_out, old)):
+            shell(direction + files)
+            shell(direction + raw)
+            assert opened_by(url) == [PLAIN, "YQ=="]
+        shell("keyquorum gateway revoke mover && vault token revoke -self")
 
 
 def shape(value):

@@ -94,6 +94,11 @@ def test_a_restored_coordinator_finds_the_later_roster_without_an_operator(simul
     assert "decrypt bob s0 -> ok" in simulate("--story", story)
 
 
+def test_an_operators_next_command_sends_a_roster_that_the_board_could_not_store(simulate):
+    story = "2-of-3; fill_disk coordinator; new_roster; heal; revoke_owner bob"
+    assert "revoke_owner bob -> ok" in simulate("--story", story)
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize(
     "story",

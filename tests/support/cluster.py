@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -53,6 +54,14 @@ def eventually(check: Callable[[], bool], what: str, seconds: float = 30.0) -> N
     while not check():
         assert time.monotonic() < deadline, f"not within {seconds:.0f} s: {what}"
         time.sleep(0.1)
+
+
+def files_in(folder: Path) -> Iterator[tuple[Path, bytes]]:
+    """Each file below the folder of a running process, which may delete some of them meanwhile."""
+    for parent, _, names in os.walk(folder):
+        for path in filter(Path.is_file, (Path(parent, name) for name in names)):
+            with suppress(FileNotFoundError):
+                yield path, path.read_bytes()
 
 
 def operator_of(running: Running) -> Identity:

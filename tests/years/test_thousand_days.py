@@ -166,11 +166,14 @@ def raise_the_oldest_release(site):
 
 
 def while_admins_approve(site, custodians, *command):
+    """Each admin approves at most once. Returns those who were not asked, because the epoch is older than they are."""
+    waiting = list(custodians)
     with ThreadPoolExecutor(1) as pool:
         ceremony = pool.submit(site.client, *command)
-        for name in custodians:
-            site.approve(name)
+        while waiting and not ceremony.done():
+            waiting = [name for name in waiting if not site.approve_pending(name)]
         ceremony.result()
+    return waiting
 
 
 def grow_the_cluster(site, hospital):
@@ -189,7 +192,7 @@ def grow_the_cluster(site, hospital):
     restart_services(site)
     site.settle()
     for key in (ARCHIVE, ROLLING):
-        while_admins_approve(site, cluster.custodians, "key", "rotate", key, "--fresh")
+        assert not while_admins_approve(site, cluster.custodians, "key", "rotate", key, "--fresh")
     hospital.check()  # before its owner has done anything
     hospital.move_to_the_newest_epoch()
 
@@ -299,6 +302,6 @@ def lose_the_hsm(site, _):
     for key in (ARCHIVE, ROLLING):
         for each in (each for each in reversed(epochs(site, key)) if each["state"] != "destroyed"):
             order = "key", "repair", key, "--epoch", each["epoch"], "--custodian", WITH_HSM, "--replace"
-            while_admins_approve(site, admins, *order)
-            admins = []  # one approval covers all epochs
+            admins = while_admins_approve(site, admins, *order)  # one approval covers all epochs
         site.client("key", "rotate", key)
+    assert not admins

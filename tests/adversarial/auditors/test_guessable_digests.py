@@ -1,7 +1,9 @@
 """The readers of manifests and leaves must not be able to test guesses against digests that keyquorum adds."""
 
+import asyncio
 import hashlib
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -33,7 +35,14 @@ epsilon = 0.1
 class Subjects:
     """A client that returns the subjects of the manifest instead of a job."""
 
-    def submit(self, folder, **options):
+    profile = SimpleNamespace(roster=SimpleNamespace(cluster_id="any"))
+    _run = staticmethod(asyncio.run)
+
+    @property
+    def _async(self):
+        return self
+
+    async def submit(self, folder, **options):
         return read_folder(folder).subjects()
 
 

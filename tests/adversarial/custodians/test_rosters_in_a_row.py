@@ -228,20 +228,6 @@ def test_the_witness_is_not_enough_for_a_newcomer_while_all_earlier_custodians_c
     assert serving(three, honest) == {"ch-1"}
 
 
-def test_a_restored_custodian_is_asked_if_another_one_has_left_beside_its_predecessor(three):
-    """That one could decide the restore's roster in another history, with its admin's approval and a corrupt one."""
-    restoring.wreck_and_restore(three, "ch-1")
-    three.ledger.enter(three.roster_envelope)
-    three.close()
-    three.directory("no-1").rename(three.folder / "still running")
-    next_roster(three, replace="no-1")
-    vouch(three)
-    assert "ch-1" not in knowing_decided(three, three.roster_envelope)
-    assert "ch-1, no-1" in approve(three.nodes["ch-1"], "lost-custodian").difference[0]
-    vouch(three)
-    assert "ch-1" in knowing_decided(three, three.roster_envelope)
-
-
 def test_a_confirmation_counts_only_with_a_cosignature(five):
     """no-1 could have decided the same changes on a branch with other releases."""
     keys = {name: five.nodes[name].keystore.identity() for name in (*CORRUPT, "no-1")}

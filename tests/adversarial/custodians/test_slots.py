@@ -171,14 +171,16 @@ def test_slots_need_the_ledgers_say(tmp_path):
         refused(committee.nodes["ch-1"], logged(committee, slot_request(committee)), "slots", Reason.UNSUPPORTED)
 
 
-def test_the_quota_counts_each_slot_also_after_a_restart(three):
+def test_the_quota_counts_each_slot_also_after_a_restart_and_no_refusal(three):
     asked = logged(three, slot_request(three, 999))
     for _ in range(2):
         three.nodes["ch-1"].gate.release(asked)
     three.close()
     three.open_all()
     show(three)
-    refused(three.nodes["ch-1"], logged(three, slot_request(three, 2)), "quota", Reason.QUOTA)
+    error = refused(three.nodes["ch-1"], logged(three, slot_request(three, 2)), "quota", Reason.QUOTA)
+    assert 3500 < error.retry_after <= 3600
+    refused(three.nodes["ch-1"], logged(three, slot_request(three, 1, epoch=9)), "key", Reason.EPOCH)
     three.nodes["ch-1"].gate.release(logged(three, slot_request(three, 1)))
 
 

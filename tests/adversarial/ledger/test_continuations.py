@@ -12,7 +12,7 @@ from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
 from keyquorum_core.changes.owners import CipherValue, DataSetValue, JobCancellation, ListedGrant, cleared, ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import Delegate
-from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.continuation import Continuation, continue_from
@@ -412,9 +412,11 @@ def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions
     committee.ledger.enter(other)
     vouch(committee)
     node = committee.nodes["ch-1"]
-    service = CollateralService(node.collateral, node.sources, None, CollectorRegistry(), lambda: None)
+    service = CollateralService(
+        node.collateral, node.issuer_keys, node.sources, None, CollectorRegistry(), lambda: None
+    )
     with pytest.raises(KeyquorumError, match="must appoint one again"):
-        asyncio.run(service.Keep(CollateralBundle(envelope=b"a bundle"), None))
+        asyncio.run(service.Keep(CollateralBundle(envelope=sign(Identity.generate(), "a bundle", b"{}")), None))
     assert "must appoint one again" in asyncio.run(service.Keep(CollateralBundle(), None)).warnings[0]
 
 

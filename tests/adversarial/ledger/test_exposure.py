@@ -121,9 +121,9 @@ def test_the_coordinator_stores_shared_parts_once_and_keeps_them_while_they_are_
     engine, size = create_engine("sqlite://"), select(func.sum(func.length(EvidencePieceRow.content)))
     EvidencePieceRow.__table__.create(engine)
     with Session(engine) as session:
-        store.keep(first, 0, session)
+        store.keep_all([first], 0, session)
         before = session.scalar(size)
-        store.keep(second, 86400, session)
+        store.keep_all([second], 86400, session)
         assert session.scalar(size) - before < len(second) / 2
         assert [store.find(each, session) for each in digests] == [first, second]
         store.forget_old((store.KEPT_DAYS + 1) * 86400, session)

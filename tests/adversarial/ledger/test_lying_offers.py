@@ -17,6 +17,7 @@ from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
@@ -43,6 +44,27 @@ async def test_a_change_waits_until_the_roster_is_in_the_ledger(scene, way):
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(getattr(scene.changes, way)(scene.withdrawal()), 0.5)
     assert scene.leaves == []
+
+
+@pytest.mark.quick
+async def test_a_document_waits_for_a_roster_that_only_custodians_can_offer(scene):
+    """After operators have left, the coordinator's copy lacks their signatures. So does the copy of a liar."""
+    document = Bulletin("demo", "policy", 1, 1, 2, {}, cluster_id=scene.roster.cluster_id)
+    old, new = (sign_bulletin(replace(document, version=n), [scene.committee.operator.identity]) for n in (1, 2))
+    for each in (scene.first, old):
+        await scene.changes.append(each)
+    scene.changes.rosters_entered.set()
+    await scene.changes.enter(sign_roster(scene.roster, [Identity.generate()]))
+    await scene.changes.enter(old)  # it has its place already
+
+    with pytest.raises(UnavailableError, match=f"the ledger lacks roster {scene.roster.version}"):
+        await scene.changes.enter(new)
+    scene.offers = [scene.committee.roster_envelope]
+    await scene.changes.take_offers()
+    await scene.changes.enter(new)
+    entered = [leaf_of(each, scene.clock()).to_bytes() for each in (*scene.offers, new)]
+    assert scene.leaves[-2:] == entered
+    assert scene.leaves.count(entered[1]) == 1
 
 
 def test_a_custodians_offers_have_a_quota(scene):

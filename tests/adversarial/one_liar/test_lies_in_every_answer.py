@@ -118,14 +118,15 @@ def test_a_use_withstands_a_lie(matrix, use, lie):
 @pytest.mark.parametrize("use", USES)
 def test_a_use_withstands_every_lie(matrix, use):
     lies, faults, untold = matrix.lies(use), [], []
+    # A rehearsal also hears calls that the coordinator makes only once, or from time to time.
+    usual = set(lies).intersection(matrix.lies(use))
     for lie in lies:
         if fault := matrix.fault(use, lie):
             faults.append(f"{lie}: {fault}")
-        if not matrix.told:
+        if not matrix.told and lie in usual:
             untold.append(lie)
     assert not faults, "\n".join(faults)
-    # The rehearsal also hears calls that the coordinator makes only once, or from time to time.
-    assert len(untold) < len(lies) / 3, untold
+    assert len(untold) < len(usual) / 3, untold
     eventually(lambda: matrix.fault(use) == "", "it works again without a lie", _RECOVERY_SECONDS)
 
 

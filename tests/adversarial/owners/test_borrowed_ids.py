@@ -14,7 +14,7 @@ import pytest
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data import encryption, notices
-from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
+from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile, find_recipient
 from keyquorum.data.file import DataFile
 from keyquorum.data.file_ids import scan
 from keyquorum.data.formats import keyed, sealed
@@ -310,12 +310,15 @@ async def test_a_header_with_another_key_than_its_bodys_is_not_rewrapped(owner, 
     assert path.read_bytes() == before
 
 
-async def test_a_recipient_is_deregistered_only_by_a_file_with_its_suffix_and_after_its_end(owner):
+async def test_a_recipient_is_deregistered_only_by_a_file_with_its_suffix_and_after_its_end(owner, monkeypatch):
     scene = owner.scene
     end, identity = int(scene.committee.clock()) + 10, scene.hospital.identity.public
     file = RecipientFile(FILE_TYPE, "hospital", identity, "personal", "", end, scene.to.encoded)
     made = AgeRecipient("key-1", 1, end, file.payload())
     path = made.save(owner.folder)
+    path.write_bytes(made.encoded + b"\n")  # as an editor leaves it
+    monkeypatch.setenv("KEYQUORUM_RECIPIENTS", str(owner.folder))
+    assert find_recipient(made.text) == file
     assert await encryption.ids_of(owner.session, path, ending=False) == {("key-1", 1): [made.id]}
     assert await refusal(owner.ending(path)) is Reason.STATE
     scene.passes(10)

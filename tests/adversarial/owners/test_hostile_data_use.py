@@ -16,6 +16,7 @@ from keyquorum_core.datasets.grant import Grant, code_digest
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import assemble, endorse
 from keyquorum_core.errors import Reason
+from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import Subject
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin
@@ -163,6 +164,15 @@ def test_a_grant_pins_everything_that_changes_the_code(scene):
         scene.refuses(scene.request(grant=grant, job=other), "GRANT")
     limited = Grant.peek(scene.grant(outputs={"mean": 8}))
     refused(Reason.GRANT, limited.require_job, scene.job(options={"egress": ("lab.example:443",)}))
+
+
+def test_no_grant_covers_calls_to_a_running_job(scene):
+    job, grant = scene.job(options={"egress": (CHANNEL,)}), scene.grant()
+    refused(Reason.GRANT, Grant.peek(grant).require_job, job)
+    # Custodians of an earlier release would answer, so the worker refuses too.
+    supplied = SimpleNamespace(data=[DataInput(scene.header.encoded, grant)])
+    data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=supplied))))
+    refused(Reason.GRANT, asyncio.run, data.parts(SimpleNamespace(job_id="j", manifest=job)))
 
 
 def test_only_the_owner_revokes_and_a_cached_request_is_then_refused(scene):

@@ -90,7 +90,7 @@ class Scene:
         ("five", erasure, False, Reason.KEY_STATE),
         ("witness", short_policy, True, Reason.LEDGER_UNWITNESSED),
         ("witness", short_policy, False, Reason.EXPIRED),
-        ("witness", revoked_then_malformed, True, Reason.LEDGER_UNWITNESSED),
+        ("witness", revoked_then_malformed, True, Reason.REVOKED),
         ("witness", revoked_then_malformed, False, Reason.REVOKED),
         ("witness", revoked, True, Reason.REVOKED),
     ],

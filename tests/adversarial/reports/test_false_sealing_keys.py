@@ -71,3 +71,15 @@ async def test_no_custodian_endorses_a_canary(scene):
     with pytest.raises(KeyquorumError) as caught:
         await scene.running.server.sealing_keys.get("drill", 1)
     assert caught.value.reason is Reason.CANARY
+
+
+@pytest.mark.parametrize("away", [1, 2])
+async def test_stored_endorsements_stand_in_for_custodians_that_are_away(scene, tmp_path, away):
+    (tmp_path / "plain").write_bytes(b"data")
+    async with connect(scene) as client:
+        await client.key_export("key-1")
+    for name in scene.committee.ids[:away]:
+        await scene.down(name)
+    async with connect(scene) as client:
+        assert seal(scene, tmp_path, await client.key_export("key-1")).exists()
+        await client.encrypt("key-1", tmp_path / "plain", tmp_path / "own.kqs", name="own", **ABOUT)

@@ -128,6 +128,7 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
         bundle = sign_bundle(CUSTODIANS, {}, appointment, key, version=1, now=int(committee.clock())) if key else b""
         service = CollateralService(
             node.collateral,
+            node.issuer_keys,
             node.sources,
             work,
             CollectorRegistry(),

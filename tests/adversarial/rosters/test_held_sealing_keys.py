@@ -121,7 +121,7 @@ async def test_statements_do_not_count_if_the_roster_changes_while_they_are_veri
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", [end, rekey])
 async def test_a_delegate_sends_no_files_under_a_key_of_an_earlier_roster(scene, tmp_path, monkeypatch, change):
-    async def meanwhile():
+    def meanwhile(*given):
         change(scene, bob.profile)
 
     async def send(*given):
@@ -132,7 +132,7 @@ async def test_a_delegate_sends_no_files_under_a_key_of_an_earlier_roster(scene,
     async with connect(scene) as alice:
         await alice.team_add("bob", until="1d", identity=folder / "bob.pub.json")
     async with bobs_profile(scene, 'acts_for = "alice"\n') as bob:
-        hold(monkeypatch, methods, "require_name", meanwhile)  # it gets the answer to Submit
+        monkeypatch.setattr(methods, "require_kept", meanwhile)  # it gets the answer to Submit
         monkeypatch.setattr(methods, "send", send)
         with pytest.raises(KeyquorumError):
             await bob.submit(job_folder(tmp_path / "job"), key="key-1")

@@ -166,7 +166,9 @@ def test_an_operator_who_has_lost_the_power_appoints_no_collateral_signer(commit
             decide(committee, waiting.pop())
         return function(*arguments)
 
-    service = CollateralService(node.collateral, node.sources, work, CollectorRegistry(), lambda: None)
+    service = CollateralService(
+        node.collateral, node.issuer_keys, node.sources, work, CollectorRegistry(), lambda: None
+    )
 
     def bring(version):
         now = int(committee.clock())

@@ -32,6 +32,7 @@ from keyquorum_core.recovery.combining import Keys
 from keyquorum_custodian.operator.backup_answers import draft_answer
 from keyquorum_custodian.operator.backup_files import backup_running
 from tests.support.ceremonies import refused
+from tests.support.cluster import eventually
 from tests.support.custodian import PASSPHRASE
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
 from tests.support.rights.clean_room import COPY, START, new_owner, room, running
@@ -84,8 +85,11 @@ def test_only_an_approved_result_opens_without_a_cluster(room, tmp_path):
     approved, waiting = (room.run(COPY, review_outputs=True) for _ in range(2))
     room.approve(room.ward, approved)
     owner = unlock(layout.root / "alice.key.json", "owner", None, layout.owner_passphrase.read_text())
-    stored, damaged = locked_in_store(layout.coordinator / "artifacts", owner)
-    wanted = [next(locked for locked in stored if locked.name == f"jobs/{job}") for job in (approved, waiting)]
+    store, names = layout.coordinator / "artifacts", [f"jobs/{job}" for job in (approved, waiting)]
+    # Only the worker's call waits for a job's last record. The owner can see the end a moment earlier.
+    eventually(lambda: set(names) <= {each.name for each in locked_in_store(store, owner)[0]}, "both have a record")
+    stored, damaged = locked_in_store(store, owner)
+    wanted = [next(locked for locked in stored if locked.name == name) for name in names]
     folder = RecoveryFolder(tmp_path, owner)
     heard = folder.ask(wanted).spoken
     request = folder.request()

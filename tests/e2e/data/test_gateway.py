@@ -143,6 +143,24 @@ def test_a_batch_keeps_its_order_and_reports_each_failure(scene):
     refused(scene.gateway.call(scene.token, "encrypt/app", batch_input=[*items, items[0]]), 400, "MALFORMED")
 
 
+def test_the_largest_requests_that_encrypt_also_decrypt(scene):
+    for size, count in ((760, 1000), (786_000, 1)):
+        items = [{"plaintext": b64(bytes(size))}] * count
+        made = scene.gateway.data(scene.token, "encrypt/fast", batch_input=items)["batch_results"]
+        opened = scene.gateway.data(scene.token, "decrypt/fast", batch_input=made)["batch_results"]
+        assert [each["plaintext"] for each in opened] == [each["plaintext"] for each in items]
+
+
+def test_a_program_checks_the_server_and_its_token_and_creates_its_key(scene):
+    gateway = scene.gateway
+    health = gateway.http.get(f"{gateway.url}/v1/sys/health")
+    assert (health.status_code, health.json()["sealed"]) == (200, False)
+    own = gateway.http.get(f"{gateway.url}/v1/auth/token/lookup-self", headers={"X-Vault-Token": scene.token})
+    assert own.json()["data"]["id"] == scene.token
+    made = gateway.call(scene.token, "keys/rows", "POST", type="aes256-gcm96", derived=True).json()
+    assert (made["data"]["latest_version"], made["warnings"]) == (1, ["key rows already existed"])
+
+
 @pytest.mark.parametrize(
     ("method", "route", "body", "status", "said"),
     [
@@ -152,6 +170,12 @@ def test_a_batch_keeps_its_order_and_reports_each_failure(scene):
         ("PUT", "encrypt/app", {"plaintext": "", "convergent_encryption": True}, 400, "does not support"),
         ("PUT", "encrypt/app", {"plaintext": "", "key_version": 2}, 400, "only the newest"),
         ("PUT", "encrypt/app", {"plaintext": SECRET.decode()}, 400, "base64"),
+        ("PUT", "decrypt/app", {"ciphertext": b64(bytes(1200_000))}, 413, "larger than 1572864 bytes"),
+        ("PUT", "decrypt/app", {"ciphertext": f"vault:v1:{b64(bytes(60))}"}, 400, "from a Vault"),
+        ("PUT", "decrypt/app", {"ciphertext": f"vault:v1:{b64(bytes([0xC1]) * 90)}"}, 400, "from a Vault"),
+        ("PUT", "keys/app", {"type": "ed25519"}, 400, "only encrypt"),
+        ("PUT", "keys/app", {"exportable": True}, 400, "no keys with exportable"),
+        ("PUT", "keys/app", {"derived": "true"}, 400, "not derived"),
         ("PUT", "sign/app", {}, 404, "does not have this route"),
         ("PUT", "keys/app/rotate", {}, 404, "keyquorum key"),
         ("GET", "export/encryption-key/app", {}, 404, "does not have this route"),
@@ -176,7 +200,7 @@ def test_each_caller_needs_its_token_and_has_only_its_keys_and_actions(scene):
     for token in ("", "wrong", scene.token[:-1], stored):
         refused(ask(("X-Vault-Token", token)), 403, "ROLE")
     refused(ask(("X-Vault-Token", scene.token), ("X-Vault-Token", "second")), 403, "ROLE")
-    refused(gateway.http.get(f"{gateway.url}/v1/sys/health"), 403, "ROLE")
+    refused(gateway.http.get(f"{gateway.url}/v1/sys/mounts"), 403, "ROLE")
     refused(ask(("X-Vault-Token", scene.token), ("X-Vault-Wrap-TTL", "60")), 400, "UNSUPPORTED")
     assert plaintext_of(ask(("Authorization", f"Bearer {scene.token}"))) == PLAIN
 
@@ -200,6 +224,8 @@ def test_an_unusable_file_admits_nobody_until_it_is_corrected(scene):
     try:
         eventually(lambda: scene.gateway.probe("/readyz").status_code == 503, "the gateway reads its file")
         refused(scene.gateway.call(scene.token, "encrypt/fast", plaintext=""), 503, "UNAVAILABLE")
+        health = f"{scene.gateway.url}/v1/sys/health"
+        assert [scene.gateway.http.get(health + query).status_code for query in ("", "?sealedcode=299")] == [503, 299]
         assert "keyquorum_gateway_config_refused 1" in scene.gateway.probe("/metrics").text
     finally:
         scene.config.write_text(text)

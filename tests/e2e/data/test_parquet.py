@@ -31,13 +31,13 @@ def test_columns_have_keys_of_their_own_with_256_bits(running, tmp_path, monkeyp
     with running.connect() as client:
         keys = ParquetKeys(client, running.key, BOTH, stock=0)
         pq.write_table(
-            TABLE, path, compression="none", encryption_properties=keys.encryption("footer", {"pii": ["name"]})
+            TABLE, path, 1, compression="none", encryption_properties=keys.encryption("footer", {"pii": ["name"]})
         )
         assert b"Lovelace" not in path.read_bytes()
         assert read(keys, "age") == TABLE.select(["age"])
-        assert set(unwrapped) == {("footer", 32)}
+        assert unwrapped == [("footer", 32)]
         assert read(keys) == TABLE
-        assert set(unwrapped) == {("footer", 32), ("pii", 32)}
+        assert unwrapped[1:] == [("footer", 32), ("pii", 32)]  # once for both row groups, and again for each opening
         with pytest.raises(RefusedError, match="no cipher for this master key"):
             read(ParquetKeys(client, running.key, {"footer": "research"}))
 

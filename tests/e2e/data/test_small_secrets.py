@@ -63,6 +63,28 @@ async def test_simultaneous_calls_of_the_client_fill_the_stock_once(running, mon
     assert asked.count(DEFAULT_STOCK) == 1
 
 
+async def test_simultaneous_calls_share_a_request_with_their_own_slots_and_errors(running, monkeypatch):
+    asked, ask = [], Source._ask
+
+    async def counting(self, record, slots, **options):
+        asked.append(len(slots))
+        return await ask(self, record, slots, **options)
+
+    passphrase = running.layout.owner_passphrase.read_text()
+    async with keyquorum.aio.connect(running.layout.profile, passphrase=passphrase) as client:
+        cipher = client.cipher(running.key, name="shared", **RESEARCH)
+        await cipher.prepare()
+        monkeypatch.setattr(Source, "_ask", counting)
+        plaintexts = [bytes([each]) for each in range(8)]
+        made = await asyncio.gather(*map(cipher.encrypt, plaintexts))
+        assert len({Header.parse(each).slot for each in made}) == 8
+        made[3] = made[3][:20] + bytes([made[3][20] ^ 1]) + made[3][21:]
+        opened = await asyncio.gather(*map(cipher.decrypt, made), return_exceptions=True)
+    assert opened.pop(3).reason == "UNSEAL"
+    assert opened == plaintexts[:3] + plaintexts[4:]
+    assert asked == [8, 8]
+
+
 def test_bytes_in_bytes_out(running, client):
     cipher = client.cipher(running.key, **RESEARCH)
     made = cipher.encrypt(b"secret", b"row 7")

@@ -19,6 +19,7 @@ from google.protobuf import descriptor_pool, message_factory
 
 import keyquorum
 from keyquorum import Reason
+from keyquorum.cli import run
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import fetch_sealing_key
@@ -49,7 +50,7 @@ from tests.support.cluster import KEY, deciding, eventually, make_quick_to_open,
 from tests.support.custodian import PASSPHRASE
 from tests.support.fakes.fake_issuer import Issuer
 from tests.support.processes.gateway import Gateway, allow, b64
-from tests.support.processes.teams import github_actions, team_cluster
+from tests.support.processes.teams import github_actions, published_keys, team_cluster
 from tests.support.processes.two_owners import add_hospital
 
 pytestmark = pytest.mark.slow
@@ -407,6 +408,16 @@ def test_a_workload_submits_jobs_and_by_default_opens_no_stored_data(team, ci, j
     assert not any(b"PRIVATE" in data for data in before.values())
 
 
+def test_a_workloads_next_process_finds_its_job_by_the_idempotency_key(team, ci, job):
+    def submit(**more):
+        with keyquorum.connect(ci) as workload:
+            return workload.submit(job, key=KEY, regions=[team.running.region], idempotency_key="build 7", **more)
+
+    team.client.team_add("ci", actions=["submit", "results"], **REPOSITORY)
+    assert submit().id == submit().id
+    refused(Reason.EXISTS, lambda: submit(env={"N": "2"}))
+
+
 def test_a_workload_renews_its_token_and_follows_an_issuer_that_changes_its_keys(team, issuer, runner, ci):
     team.client.team_add("ci", actions=["encrypt", "decrypt"], **REPOSITORY)
     runner.seconds = 8
@@ -660,3 +671,43 @@ def test_custodians_take_a_members_cancellation_only_for_its_own_job(team, job, 
         assert member.cancel(waiting(team.client)).state == "cancelled"
         assert "only the coordinator confirms" in caplog.text
     team.client.team_remove("hospital")
+
+
+def test_a_fetcher_follows_the_rotations_of_an_issuer_that_has_fixed_audiences(team, tmp_path, capsys):
+    """As the guide sets up GitLab: the job writes a token for each audience into a file."""
+    layout, subject = team.running.layout, "project_path:acme/app:ref_type:branch:ref:main"
+    cluster_id = team.roster.cluster_id
+    audiences = {f"custodian-{each.id}": custodian_audience(cluster_id, each.id) for each in team.roster.custodians}
+    profile = team.workload_profile(tmp_path / "lab", "lab", "gitlab", "files", folder=str(tmp_path))
+
+    def fetch():
+        options = "--profile", str(layout.profile), "--passphrase-file", str(layout.owner_passphrase), "--json"
+        status = run(["collateral", "issuer", "gitlab", "--url", issuer.url, *options])
+        said = capsys.readouterr()
+        return status, said.out + said.err
+
+    def encrypt(by):
+        for name, wanted in {**audiences, COORDINATOR: audience(cluster_id, COORDINATOR)}.items():
+            (tmp_path / name).write_text(by.token(wanted, time.time(), sub=subject))
+        with keyquorum.connect(profile) as client:
+            return secrets_of(client).encrypt(b"secret")
+
+    delegation = {"issuer": "gitlab", "actions": "encrypt", "until": "1h"}
+    refused(Reason.MALFORMED, lambda: team.client.team_add("lab", claims={"sub": "project_path:*"}, **delegation))
+    team.client.team_add("lab", claims={"sub": "project_path:acme/app:*"}, **delegation)
+    secrets_of(team.client).prepare()
+    with published_keys() as issuer:
+        team.list_issuer("gitlab", {"url": issuer.url, "fetcher": "0" * 64})
+        status, said = fetch()
+        assert status
+        assert "not appointed" in said
+        team.list_issuer("gitlab", {"url": issuer.url, "fetcher": operator_of(team.running).public.fingerprint})
+        assert "have arrived" in refused(Reason.TOKEN, lambda: encrypt(issuer)).message
+        assert fetch()[0] == 0
+        assert secrets_of(team.client).decrypt(encrypt(issuer)) == b"secret"
+        before = Issuer(issuer.url, issuer.key)
+        issuer.change_key()
+        refused(Reason.TOKEN, lambda: encrypt(issuer))
+        assert json.loads(fetch()[1]).items() >= {"keys": 1, "retired": 1}.items()
+        assert secrets_of(team.client).decrypt(encrypt(issuer)) == b"secret"
+        refused(Reason.TOKEN, lambda: encrypt(before))

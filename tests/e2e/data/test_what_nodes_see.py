@@ -9,7 +9,7 @@ import pytest
 import keyquorum
 from keyquorum_local.cluster import Cluster
 from tests.support import forked
-from tests.support.cluster import Running, lay_out
+from tests.support.cluster import Running, files_in, lay_out
 from tests.support.custodian import THREE
 
 pytestmark = pytest.mark.slow
@@ -70,5 +70,5 @@ def test_no_node_stores_or_logs_a_private_value_or_its_digest(running, tmp_path,
         with caught.value.result as result:
             assert f"ValueError: {marks['data']}".encode() in result.log
     running.cluster.stop()
-    stored = b"".join(path.read_bytes() for path in running.layout.root.rglob("*") if path.is_file())
+    stored = b"".join(data for _, data in files_in(running.layout.root))
     assert [kind for kind, mark in marks.items() if any(each in stored for each in forms(mark))] == ["purpose"]

@@ -1,5 +1,6 @@
 """Tests ``@keyquorum.job``, which runs a Python function as a job, on a real cluster."""
 
+import os
 import threading
 from fractions import Fraction
 
@@ -27,6 +28,19 @@ def test_a_call_runs_as_a_job_with_the_helpers_of_its_module(running, monkeypatc
     monkeypatch.setenv("KEYQUORUM_CLASSIFICATION", "research")
     value = power(np.arange(3), times=2)
     assert (value["values"].tolist(), value["sum"], type(value["sum"])) == ([0, 4, 8], 12, np.int64)
+
+
+def test_a_function_gets_secrets_and_its_owner_sees_its_name(running, monkeypatch):
+    def token():
+        return os.environ["TOKEN"]
+
+    monkeypatch.setenv("QPU_TOKEN", "hunter2")
+    with running.connect() as client:
+        options = {"client": client, "key": running.key, "regions": "eu", "classification": "research"}
+        remote = keyquorum.job(secrets={"TOKEN": {"env": "QPU_TOKEN"}}, **options)(token)
+        job = remote.submit()
+        assert remote.result(job) == "hunter2"
+        assert [(found.id, found.name) for found in client.jobs(search="token")] == [(job.id, "token")]
 
 
 def test_mistakes_are_explained_and_objects_need_consent(running):

@@ -103,18 +103,13 @@ def test_an_input_is_sent_again_for_other_workers_or_epochs_and_when_it_is_gone(
     assert source(client, first) == ""
     assert source(client, submit(purposes="training")) == ""
     waiting = submit()
-    with pytest.raises(KeyquorumError, match="holds files of a job"):
-        client.delete(first)
+    assert client.delete(first)
     assert source(client, waiting) == first.id
-
-    client.delete(first)
     assert not list(client.profile.state_dir.glob(f"uploads/*.{first.id}"))
     again = submit()
     assert source(client, again) == ""
 
     shutil.rmtree(running.layout.coordinator / "artifacts" / "jobs" / again.id / "inputs")
-    with pytest.raises(KeyquorumError, match="does not have the inputs"):
-        submit()
     assert source(client, submit()) == ""
 
     client.key_rotate("parts")
@@ -181,8 +176,8 @@ def test_an_input_that_changes_while_an_array_is_submitted_is_not_taken_for_the_
     runs_with_its_input(client, client.submit(folder, key=running.key), folder)
     read = ArrayFolder.read
 
-    def then_changed(path, progress):
-        found = read(path, progress)
+    def then_changed(*given):
+        found = read(*given)
         with (folder / "input").open("r+b") as file:
             file.write(b"changed")
         return found

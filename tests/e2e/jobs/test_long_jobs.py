@@ -15,7 +15,7 @@ from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT
 from keyquorum_core.job.manifest import Subject
 from keyquorum_gpu_worker.jail.processes import descendants
 from tests.support import forked
-from tests.support.cluster import eventually
+from tests.support.cluster import eventually, files_in
 from tests.support.processes.scheduling import idle, other_worker, submit_script
 
 pytestmark = pytest.mark.slow
@@ -87,8 +87,8 @@ def test_a_job_continues_after_a_crash_and_on_another_worker_after_a_drain(runni
         log = b"".join(client.logs(submitted, timeout=60))
         assert log.split(NEXT_ATTEMPT) == [b"private step %d\n" % step for step in range(3)]
         assert (client.job(submitted).state, client.job(submitted).worker) == ("completed", "gpu-1")
-        stored = [path for path in running.layout.coordinator.rglob("*") if path.is_file()]
-        assert not any(word in path.read_bytes() for path in stored for word in (b"private step", b"deep/state"))
+        stored = dict(files_in(running.layout.coordinator))
+        assert not any(word in data for data in stored.values() for word in (b"private step", b"deep/state"))
         checkpoints = [path for path in stored if f"{submitted.id}/ckpt" in str(path)]
         assert len(checkpoints) == 2
         client.delete(submitted)

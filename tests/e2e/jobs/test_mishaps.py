@@ -183,7 +183,7 @@ def test_a_job_is_submitted_at_one_coordinator_and_completed_at_another(tmp_path
         configure(folder / "coordinator.toml", **shared, cosign_interval=60)
         site.coordinator("ledger", "init")
         other = shutil.copytree(folder, tmp_path / "second")
-        configure(other / "coordinator.toml", listen=address, metrics_listen="", ledger_listen="")
+        configure(other / "coordinator.toml", listen=address, metrics_listen="", ledger_listen="", channels_listen="")
         configure(site.layout.worker / "worker.toml", coordinator=address)
         first = site.cluster.coordinator
         second = replace(first, command=[*first.command[:-1], str(other)], log=tmp_path / "second.log")

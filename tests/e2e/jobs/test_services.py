@@ -21,7 +21,7 @@ from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.jail import namespaces
 from tests.support.agents import Agent, describe, processes_with, push
-from tests.support.cluster import eventually
+from tests.support.cluster import eventually, files_in
 from tests.support.software import wheel, write
 
 pytestmark = pytest.mark.slow
@@ -98,8 +98,7 @@ def test_a_shared_service_is_served_in_every_way_and_survives_its_agent(running,
         agent.process.terminate()
         agent.ends(0)
     assert not next(each for each in client.services() if each.name == "served").running
-    stored = (path for path in running.layout.root.parent.rglob("*") if path.is_file())
-    assert not [path for path in stored if b"token of served" in path.read_bytes()]
+    assert not [path for path, data in files_in(running.layout.root.parent) if b"token of served" in data]
 
 
 def test_an_owner_creates_scales_and_revokes(running, client, tmp_path, capsys):
@@ -331,8 +330,7 @@ def test_the_model_server(running, client, tmp_path, monkeypatch):
         assert http(server, *asked, {"Authorization": "Bearer sesame"}) == (200, b'{"classes": [0, 1]}\n')
         assert http(server, *asked)[0] == 401
         weights = (tmp_path / "weights.npz").read_bytes()[400:464]
-        stored = (path for path in running.layout.root.parent.rglob("*") if path.is_file())
-        assert not [path for path in stored if weights in path.read_bytes()]
+        assert not [path for path, data in files_in(running.layout.root.parent) if weights in data]
         assert not Path("/dev/shm/files").exists()
 
 

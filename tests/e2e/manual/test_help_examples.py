@@ -51,7 +51,12 @@ LINES = {
     "audit exposure --from": ("gpu-1 --inventory INVENTORY",),
     "witness create name": ("--dir NEW",),
 }
-DURATIONS = ("sign --postpone", "cluster apply --wait-for-keys", "collateral refresh --every")
+DURATIONS = (
+    "sign --postpone",
+    "cluster apply --wait-for-keys",
+    "collateral refresh --every",
+    "collateral issuer --every",
+)
 """These commands need other people or a vendor's server."""
 NAMES = r"up --stop|custodian (init|join) --(id|jurisdiction)|worker join --name|coordinator worker forget replica"
 """The tutorials use these examples."""

@@ -42,6 +42,14 @@ def test_the_model(reader):
     reader.follow("protected-model")
 
 
+@pytest.mark.soak
+def test_the_variational_loop(tmp_path):
+    with Reader(tmp_path) as reader:
+        reader.follow("first-job")
+        reader.install("scipy")
+        reader.follow("variational-loop")
+
+
 def test_the_first_cluster(tmp_path):
     with Reader(tmp_path) as reader:
         reader.follow("first-cluster")

@@ -41,7 +41,8 @@ def test_certificates_renew_and_ends_are_announced_without_a_restart(site):
     warnings = str(site.custodian("is-1", "status")["warnings"])
     assert "the roster expires in 44 days" in warnings
     assert "do not belong together" in warnings
-    assert "the roster expires in 44 days" in coordinator.log.read_text()
+    coordinator.popen.send_signal(signal.SIGHUP)  # at the first signal, no quorum had confirmed the new date
+    eventually(lambda: "the roster expires in 44 days" in coordinator.log.read_text(), "the coordinator's warning")
     for process in (coordinator, custodian):
         with urllib.request.urlopen(f"http://{process.ready['metrics']}/metrics") as answer:
             assert b'_certificate_expires{certificate="is-1"}' in answer.read()

@@ -45,7 +45,7 @@ async def test_every_page_shows_the_cluster_in_every_look(running, process, job)
             assert await report.evaluate("origin") == "null"
             await report.close()
 
-        done = await client.submit(job, key=running.key, regions=running.region)
+        done = await client.submit(job, key=running.key, regions=running.region, name="energy")
         await client.wait(done)
         await client.key_create("console", policy=keyquorum.KeyPolicy(canary=True, retain_seconds=0))
         drill = await client.drill_run("rotation", "console")
@@ -62,6 +62,7 @@ async def test_every_page_shows_the_cluster_in_every_look(running, process, job)
         live = await client.submit(job, key=running.key, regions=running.region, entrypoint=slow)
         try:
             await visit("Jobs", done.id)
+            await expect(page.get_by_role("row").filter(has_text=done.id)).to_contain_text("energy")
             await page.get_by_role("link", name=live.id).click()
             await expect(page.locator(".log")).to_have_text("<b>step 1</b>")
             await expect(main).to_contain_text("Progress claimed")

@@ -158,7 +158,7 @@ def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(clus
     assert not (folder(cluster, "jp-1") / "roster.json").exists()
     waiting = json.loads(cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 --json"))["documents"]
     cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 " + " ".join(each["digest"] for each in waiting))
-    said = cluster.run("olga", "keyquorum cluster apply --yes --wait --wait-for-keys 1s", 1)
+    said = cluster.run("olga", "keyquorum cluster apply --yes --wait --wait-for-keys 1s", status=1)
     assert "documents match" in said
     assert "NOT FINISHED. Waiting: key demo waits for the approval of the admins of ch-1, de-1, is-1, jp-1" in said
     assert "It is in force now" in cluster.run("olga", "keyquorum sign --all").partition("roster, version 2")[2][:100]

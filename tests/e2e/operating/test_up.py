@@ -36,8 +36,7 @@ def test_people_can_try_a_failure(tmp_path, job):
         try:
             ready = json.loads(running.stdout.readline())
             pids = ready["processes"]
-            quota = {"setting": "releases_per_owner_per_hour", "local": "1,000,000", "production": "1,000"}
-            assert quota in ready["differences"]
+            assert {"setting": "hardware", "local": "simulated", "production": "confidential"} in ready["differences"]
             assert "runs already" in tell("--workers", "3", status=1)
             assert open_layout(layout.root).worker_count == 2
             assert "ch-1, de-1, is-1, coordinator, gpu-1, gpu-2" in tell("--stop", "jp-1", status=1)
@@ -83,9 +82,7 @@ def test_each_worker_keeps_its_own_chip(tmp_path):
 
 def test_the_differences_follow_the_files(tmp_path):
     layout = lay_out(tmp_path / "local")
-    for name, _ in layout.custodians:
-        file = layout.custodian(name) / "custodian.toml"
-        file.write_text(file.read_text().replace("_per_hour = 1000000", "_per_hour = 1000"))
+    file = layout.custodian("jp-1") / "custodian.toml"
     file.write_text(file.read_text().replace("max_cosignature_age = 600", "max_cosignature_age = 900"))
     local = {difference.setting: difference.local for difference in differences(layout)}
     assert local["max_cosignature_age"] == "900 at jp-1"

@@ -222,7 +222,7 @@ def _teams() -> Family:
     def request(name):
         asked = SimpleNamespace(owner="alice", owner_identity=ALICE), Delegate(name=name, identity=BOB), NOTHING, NOW
         control = partial(SimpleNamespace, person=lambda _: BOB)
-        return lambda at: Delegates("ch-1", control(sources=at.sources), None).require(*asked)
+        return lambda at: Delegates("ch-1", control(sources=at.sources), None, None).require(*asked)
 
     acts = {
         "add": Act(only(bob, carol)),

@@ -17,6 +17,7 @@ from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.storage import engine as engines
 from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.plain import look_up
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from tests.support.outside.postgres import Postgres, Wire, bouncer
 from tests.support.scenes.coordinator import new_job
@@ -82,6 +83,12 @@ async def test_connections_that_the_server_closed_are_replaced(server: Postgres,
         connection.execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()")
     assert (await scene.jobs.get(JOB.job_id)).state == "submitted"
     assert (await scene.jobs.cancel(JOB.job_id, "why\0not")).state == "cancelled"
+
+
+async def test_a_single_query_has_the_limits_and_quotes_its_values(scene: Scene) -> None:
+    text = "it's ? %s \\'; SELECT 1; --"
+    query = "SELECT current_setting('statement_timeout'), ?::text, ?::bytea"
+    assert look_up(scene.jobs.database.engine, query, text, b"\0'\xff") == [("12s", text, b"\0'\xff")]
 
 
 async def test_a_server_that_says_nothing_delays_only_those_who_ask_it(

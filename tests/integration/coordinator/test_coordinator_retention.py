@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, IDLE_SECONDS
+from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, CUT_SECONDS, IDLE_SECONDS
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.scenes.coordinator import Running, make_folder, refusal, run_job, submit
@@ -65,6 +65,36 @@ async def test_finished_jobs_are_deleted_after_the_retention_time(running, owner
     for clock.ahead, left in ((2 * 86400 - 100, {job, waiting}), (2 * 86400 + 100, {waiting})):
         await running.server.job_requests.retention.sweep()
         assert stored(running) == set(await states(alice)) == left
+
+
+async def test_a_cut_upload_says_so_and_soon_expires(running, owner, alice, clock):
+    end = int(time.time()) + 86400
+    cut, unapproved = await submit(alice, owner, not_after=end), await submit(alice, owner, not_after=end)
+    await running.server.job_requests.jobs.opened(cut)
+    assert "its owner's upload" in (await alice.jobs.Get(pb.GetJobRequest(job_id=cut))).waits_for
+    clock.ahead = CUT_SECONDS + 10
+    await running.server.job_requests.retention.sweep()
+    assert await states(alice) == {cut: "expired", unapproved: "submitted"}
+    assert "upload was abandoned" in (await alice.jobs.Get(pb.GetJobRequest(job_id=cut))).error.message
+
+
+async def test_a_deleted_job_keeps_only_its_part_and_only_while_another_needs_it(running, owner, alice):
+    first = await submit(alice, owner)
+    for kind in ("inputs", "bundle"):
+        await alice.upload(first, kind, b"data")
+    await alice.jobs.Commit(pb.CommitRequest(job_id=first, opening=owner.opening(first, b"data")))
+    second = await submit(alice, owner)
+    requests = running.server.job_requests
+    await requests.artifacts.reuse(second, owner.name, "inputs", first)
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=first))
+    assert (await alice.jobs.Delete(pb.GetJobRequest(job_id=first))).deleted
+    await requests.retention.sweep()
+    folder = running.config.directory / "artifacts" / "jobs" / first
+    assert {path.relative_to(folder).parts[0] for path in folder.rglob("*") if path.is_file()} == {"inputs"}
+    assert set(await states(alice)) == {second}
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=second))
+    await requests.retention.sweep()
+    assert stored(running) == set()
 
 
 async def test_an_abandoned_submit_stops_counting_and_then_expires(running, owner, alice, clock):

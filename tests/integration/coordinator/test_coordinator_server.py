@@ -18,6 +18,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, Unavaila
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status, to_status
+from tests.support.cluster import files_in
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, refusal, run_job, submit
 
@@ -82,7 +83,7 @@ async def test_sealed_shares_are_never_stored(running: Running, owner: Owner, al
     challenge = await worker.workers.GetChallenge(pb.GetChallengeRequest())
     answers = await alice.open(job) + await worker.release(job, Worker().evidence(challenge.window_statements))
     await running.server.releases.settled()
-    stored = b"".join(path.read_bytes() for path in running.config.directory.rglob("*") if path.is_file())
+    stored = b"".join(data for _, data in files_in(running.config.directory))
     assert all(event.answer.share.sealed not in stored for event in answers)
     assert answers[-1].answer.share.signature in stored
 

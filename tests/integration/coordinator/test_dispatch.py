@@ -243,3 +243,15 @@ async def test_repeated_reports_share_a_transaction_and_still_bring_every_change
         for job in jobs[:3]
     ]
     assert [(each.proceed, each.cancelled) for each in answers] == [(True, False), (True, True), (False, False)]
+
+
+async def test_a_large_fleet_is_asked_to_report_less_often_but_in_time(running, owner, alice, worker):
+    job, store = await run_job(owner, alice), running.server.jobs
+    await claim(worker, job)
+    pauses = []
+    for busy in (1, 4000, 100_000):
+        for number in range(busy):
+            store.touch(f"job-{number}", "other")
+        pauses.append((await worker.workers.Report(pb.ReportRequest(job_id=job, state="attesting"))).pause_seconds)
+    half = running.config.worker_timeout // 2
+    assert pauses == [0, min(10, half), half]

@@ -5,12 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.jobs.queue import list_jobs, require_name
+from keyquorum.jobs.queue import list_jobs, require_kept
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job.job_name import SEALED_SIZE, open_name, seal_name
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.cluster import files_in
 from tests.support.scenes.coordinator import refusal, submit
 
 
@@ -67,7 +68,7 @@ async def test_a_search_reads_all_pages_and_tells_the_coordinator_nothing(owner,
         assert await client.names(owner, search) == ["Merger of Zebra, STRASSE 5"]
     assert await client.names(owner, "zebra payroll") == []
     assert len(await client.names(owner, "zebra", limit=1)) == 1
-    stored = [file.read_bytes() for file in tmp_path.rglob("*") if file.is_file()]
+    stored = [data for _, data in files_in(tmp_path)]
     assert any(first.encode() in each for each in stored), "these are the coordinator's files"
     assert not any(b"zebra" in each.lower() for each in [*stored, *client.asked])
 
@@ -118,9 +119,15 @@ async def test_the_coordinator_stores_nothing_else_as_a_name(owner, alice):
 
 
 @pytest.mark.slow
-async def test_a_job_is_cancelled_if_an_older_coordinator_drops_its_name(owner, alice):
+async def test_a_submit_fails_if_an_older_coordinator_drops_its_name(owner, alice):
     job = await submit(alice, owner)
     accepted = await alice.jobs.Get(pb.GetJobRequest(job_id=job))
     with pytest.raises(KeyquorumError, match="does not support names of jobs"):
-        await require_name(Through(alice), accepted, seal_name("lost", owner.identity, job))
-    assert (await alice.jobs.Get(pb.GetJobRequest(job_id=job))).state == "cancelled"
+        require_kept(pb.SubmitRequest(sealed_name=seal_name("lost", owner.identity, job)), accepted)
+
+
+async def test_jobs_of_one_second_are_listed_newest_first_on_every_page(owner, alice):
+    submitted = [await submit(alice, owner) for _ in range(12)]
+    first = await alice.jobs.List(pb.ListJobsRequest(limit=5, paged=True))
+    rest = await alice.jobs.List(pb.ListJobsRequest(limit=20, paged=True, after=first.jobs[-1].job_id))
+    assert [job.job_id for job in (*first.jobs, *rest.jobs)] == submitted[::-1]

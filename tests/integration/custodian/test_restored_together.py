@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from keyquorum.admin.inbox.completion import _asked_admins
 from keyquorum_core.backup.checks import BackupCheck
 from keyquorum_core.backup.file import BackupReader
 from keyquorum_core.backup.records import pack_leaves
@@ -23,13 +24,13 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.copies import FILE, LeafCopies
 from keyquorum_custodian.server.calls.description import Description
 from tests.support.ceremonies import Make, Rebuild, refused
-from tests.support.custodian import PASSPHRASE, THREE, equip
+from tests.support.custodian import PASSPHRASE, THREE, _make_custodian, equip
 from tests.support.data_sets import Scene
 from tests.support.restores.custodians import ME, listed, offers, withdrawal
 from tests.support.rights.teams import Team
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import enter, let_ledger_decide
-from tests.support.scenes.transitions import approve, continue_log, next_roster, serving, vouch
+from tests.support.scenes.transitions import FIVE, approve, continue_log, knowing_decided, next_roster, serving, vouch
 
 pytestmark = pytest.mark.slow
 
@@ -47,14 +48,16 @@ def back_up(committee, *names):
     return {name: restoring.back_up(committee, name) for name in names or committee.ids}
 
 
-def restore(committee, backups):
-    """Restores these custodians in one roster, which the closed ledger lacks. Returns the last cosigned checkpoint."""
+def restore(committee, backups, **others):
+    """Restores these custodians in one roster, which the closed ledger lacks. Returns the last cosigned checkpoint.
+
+    ``others`` are the cards of new custodians."""
     cosigned = committee.ledger.cosigned().encode()
     committee.close()
     committee.clock.now += 10
     cards = {name: restoring.restored(committee, name, backup).card.custodian for name, backup in backups.items()}
     old = committee.roster
-    custodians = tuple(cards.get(each.id, each) for each in old.custodians)
+    custodians = tuple((cards | others).get(each.id, each) for each in old.custodians)
     place = {"version": old.version + 1, "previous": old.digest, "first_roster": old.cluster_id}
     committee.roster = dataclasses.replace(old, custodians=custodians, **place)
     committee.roster_envelope = sign_roster(committee.roster, [committee.operator.identity])
@@ -123,6 +126,69 @@ def test_two_return_with_one_approval_each_and_get_all_later_epochs(scene):
     assert [row.epoch for row in scene.node.keystore.epochs()] == [1, 2, 3]
     assert not any(pending(committee, name) or committee.nodes[name].restore_state.unheard for name in committee.ids)
     assert not scene.node.changes.lost_before
+
+
+@pytest.mark.quick
+def test_one_is_restored_and_one_replaced_and_apply_names_each_admins_only_request(tmp_path, request):
+    scene = Scene(tmp_path / "cluster", FIVE, 3)
+    committee = scene.committee
+    request.addfinalizer(committee.close)
+    let_ledger_decide(committee)
+    enter(committee, *offers(committee))
+    backups = back_up(committee, "jp-1")
+    committee.close()
+    shutil.rmtree(committee.directory("no-1"))
+    card, cosigner = _make_custodian(
+        committee.folder, "no-1", "NO", "demo", int(committee.clock()), quota=1000, metrics=False
+    )
+    restore(committee, backups, **{"no-1": card})
+    committee.ledger.witnesses["no-1"] = cosigner
+    committee.ledger.enter(committee.roster_envelope)
+
+    def named():
+        """The custodians whose admins `cluster apply` calls. It names exactly their open requests."""
+        health = [
+            SimpleNamespace(custodian=name, ledger_warnings=node.ledger_warnings(), verified=True)
+            for name, node in committee.nodes.items()
+        ]
+        requests = [(name, each.request_id) for name in committee.nodes for each in pending(committee, name)]
+        wanted = [f"The admin of {name} runs: keyquorum-custodian approve {each} --dir DIR" for name, each in requests]
+        assert list(_asked_admins(SimpleNamespace(custodians=health))) == wanted
+        return sorted(name for name, _ in requests)
+
+    vouch(committee)
+    question(committee, "jp-1", b"")
+    assert named() == ["ch-1", "ch-2", "is-1", "jp-1"]
+    approve(committee.nodes["jp-1"], "return")
+    hear(committee, "jp-1", b"")
+    vouch(committee)
+    assert named() == ["ch-1", "ch-2", "is-1", "no-1"]
+    for name in ("ch-1", "ch-2", "is-1"):
+        approve(committee.nodes[name], "lost-custodian")
+    vouch(committee)
+    enter(committee, *offers(committee))
+    assert named() == []  # the others' approvals have ended the request of no-1
+    assert serving(committee) == set(committee.ids)
+
+
+@pytest.mark.quick
+def test_a_restored_custodian_is_asked_if_another_one_has_left_beside_its_predecessor(scene):
+    """That one could decide the restore's roster in another history, with its admin's approval and a corrupt one."""
+    committee = scene.committee
+    restoring.wreck_and_restore(committee, ME)
+    committee.ledger.enter(committee.roster_envelope)
+    committee.directory("no-1").rename(committee.folder / "still running")
+    next_roster(committee, replace="no-1")
+    vouch(committee)
+    asked = question(committee, ME, b"")
+    assert "the keys of no-1 are gone too" in asked
+    assert "lost or stopped for good" in asked
+    vouch(committee)
+    assert ME not in knowing_decided(committee, committee.roster_envelope)
+    approve(committee.nodes[ME], "return")
+    hear(committee, ME, b"")
+    vouch(committee)
+    assert ME in knowing_decided(committee, committee.roster_envelope)
 
 
 @pytest.mark.quick

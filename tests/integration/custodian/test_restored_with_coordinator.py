@@ -11,8 +11,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from sqlalchemy import select
 
 from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.storage.database import CeremonyRow
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_custodian.node import Node
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -113,3 +115,19 @@ async def test_it_counts_for_nothing_until_proved_and_a_destroyed_epoch_is_destr
         assert node.keystore.seeds(row) == {}
         assert not any("WITHHELD" in warning for warning in node.warnings())
         assert [(each.epoch, each.state) for each in await scene.epochs()] == [(2, "active"), (1, "destroyed")]
+
+
+async def test_the_coordinator_orders_no_repair_for_new_keys(tmp_path: Path) -> None:
+    committee = build_committee(tmp_path / "custodians")
+    async with open_scene(committee, tmp_path / "coordinator") as scene:
+        await scene.generate()
+        backup = back_up(committee, ME)
+        await scene.run(await scene.plan(Kind.ROTATE))
+        node = await _restore(scene, backup)
+        approve_restore(node)
+        await _look_until(scene, lambda: not node.restore_state.restored)
+        await scene.running.server.tending.look()
+        assert ME in (await scene.epochs())[0].stale
+        database = scene.running.server.database
+        kinds = await database.read(lambda session: list(session.scalars(select(CeremonyRow.kind))))
+        assert sorted(kinds) == [Kind.GENERATE, Kind.ROTATE]

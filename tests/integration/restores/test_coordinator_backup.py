@@ -8,12 +8,14 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from typer.testing import CliRunner
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.backup import databases, folder
 from keyquorum_coordinator.backup.create import create_backup, last_backup
 from keyquorum_coordinator.backup.file import MAGIC, parse_entry
 from keyquorum_coordinator.backup.restore import Places, restore_backup
+from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.signing_key import encode_log_key
@@ -210,3 +212,15 @@ def test_a_ledger_that_was_continued_since_gets_databases_of_its_own(saved):
     restore(saved)
     with closing(open_log(load_config(saved.new), unconfirmed=True)) as log:
         assert (log.keys, log.size) == (later.keys, 0)
+
+
+def test_the_commands_name_the_store_and_a_refusal_leaves_no_folder(saved, tmp_path):
+    def run(*words):
+        return CliRunner().invoke(app, list(map(str, words)), env={"KEYQUORUM_PASSPHRASE": PASSPHRASE}).output
+
+    old = saved.config.directory
+    assert f"{old}/artifacts and {old}/ledger" in run("backup", "--dir", old, "--out", tmp_path / "file")
+    restoring = "restore", tmp_path / "file", "--dir", saved.new / "inner", "--store"
+    assert "nothing was changed" in run(*restoring, tmp_path / "elsewhere")
+    assert not saved.new.exists()
+    assert f"{old} is now its live store" in run(*restoring, old)

@@ -14,6 +14,7 @@ from sqlalchemy import delete, update
 from keyquorum_coordinator.backup import databases
 from keyquorum_coordinator.backup.file import RowEntry
 from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
+from keyquorum_coordinator.rebuilding.losses import find_missing
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
@@ -283,3 +284,12 @@ async def test_a_replica_that_takes_over_loses_nothing(committee, owner, server,
             assert await alice.download(done, "result") == RESULT
         finally:
             await running.stop()
+
+
+async def test_the_owner_hears_that_a_job_is_lost(running, alice):
+    job = "a" * 26
+    assert "job list" in (await refusal(alice.jobs.Get(pb.GetJobRequest(job_id=job)))).next_step
+    await running.server.database.write(partial(find_missing, [], [job], 1))
+    error = await refusal(alice.jobs.Get(pb.GetJobRequest(job_id=job)))
+    assert (error.reason, error.message) == (Reason.NOT_FOUND, "no such job: the coordinator has lost it")
+    assert "Submit it again" in error.next_step

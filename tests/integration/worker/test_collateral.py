@@ -368,7 +368,7 @@ def test_of_two_appointments_with_one_version_only_the_ledgers_counts(scene):
 @pytest.mark.parametrize("lie", [{"amd-crl": 1}, {"amd-crl": 900 * DAY}, {}])
 def test_one_custodian_neither_causes_nor_hides_a_warning_of_old_collateral(lie):
     fanout = SimpleNamespace(roster=SimpleNamespace(quorum_of=lambda: QUORUM))
-    service = at_coordinator.CollateralService(None, fanout, CollectorRegistry(), None)
+    service = at_coordinator.CollateralService(None, fanout, CollectorRegistry(), None, None)
     service._kept = {name: pb.KeptCollateral(max_ages={"amd-crl": 40 * DAY}) for name in QUORUM.ids}
     service._kept[QUORUM.ids[0]] = pb.KeptCollateral(max_ages=lie)
     span = pb.CollateralSpan(kind="amd-crl", issued_at=0, expires_at=900 * DAY)
@@ -382,11 +382,11 @@ def test_metrics_show_the_first_end(scene):
     span, registry = scene.bundle().spans["amd-crl.Milan.vcek"], CollectorRegistry()
     bulletins = SimpleNamespace(accepted=lambda kind: SimpleNamespace(value=scene.reference))
     kept = KeptCollateral(scene.path / "bundles/custodians.json", BY, bulletins, scene.clock)
-    at_custodian.CollateralService(kept, None, None, registry, None)
+    at_custodian.CollateralService(kept, None, None, None, registry, None)
     too_old = span.issued_at + scene.reference.section("sev-snp").max_revocation_age
     assert registry.get_sample_value("keyquorum_custodian_collateral_expires") == too_old
 
-    service = at_coordinator.CollateralService(None, None, registry, scene.clock)
+    service = at_coordinator.CollateralService(None, None, registry, scene.clock, None)
     states = {"gpu-1": pb.CollateralState(spans=[asdict(span)]).SerializeToString()}
     assert [len(service._of_workers(states, span.expires_at - days * DAY)) for days in (8, 7)] == [0, 1]
     assert registry.get_sample_value("keyquorum_coordinator_collateral_expires", {"kind": "amd-crl"}) == span.expires_at

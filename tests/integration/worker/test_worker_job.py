@@ -34,6 +34,7 @@ from keyquorum_gpu_worker.job import JobLostError, Surroundings
 from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.worker import Worker
 from tests.support import forked
+from tests.support.cluster import files_in
 from tests.support.fakes.fake_worker_service import Custodian, FakeCluster, FakeJob
 
 pytestmark = pytest.mark.slow
@@ -194,6 +195,8 @@ async def test_release_that_the_coordinator_lost_is_repeated_for_the_same_keys(
     end = await do(cluster, tmp_path, scratch, job)
     assert (end.outcome, job.result().outcome, job.log()) == ("completed", "completed", "once\n")
     assert (cluster.calls.count("Release"), cluster.calls.count("Complete")) == (2, 2)
+    assert cluster.calls.count("Telemetry without a record") == 1, "waiting brings no record back"
+    assert job.records()[1][-1].event == "ended"
 
 
 async def test_coordinator_that_never_records_a_release_is_given_up(
@@ -450,7 +453,7 @@ async def test_worker_that_drains_ends_its_job_and_takes_no_other(
 
 
 def files_with(marker: bytes, top: Path) -> list[Path]:
-    return [path for path in top.rglob("*") if path.is_file() and marker in path.read_bytes()]
+    return [path for path, data in files_in(top) if marker in data]
 
 
 STEPS = ["claimed", "attesting", "downloading", "running", "uploading", "completing"]

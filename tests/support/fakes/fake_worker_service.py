@@ -502,6 +502,9 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
 
     async def Telemetry(self, request: pb.TelemetryRequest, context: Any) -> pb.TelemetryResponse:
         await self.breaking(context)
+        if self.lose_records:
+            self.calls.append("Telemetry without a record")
+            raise StateError(Reason.STATE, "no release of this job to this worker is recorded yet")
         self.jobs[request.job_id].telemetry.append((request.statement, request.content))
         return pb.TelemetryResponse()
 

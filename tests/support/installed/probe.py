@@ -42,7 +42,7 @@ def imports(*roots):
             reached.extend(name for name in names if name in files and name not in reached)
             try:
                 if names[0] != "oqs":  # its import can download and build a library
-                    exec(ast.unparse(statement), {})  # noqa: S102
+                    exec(ast.unparse(statement), {"__package__": module.rpartition(".")[0]})  # noqa: S102
             except ModuleNotFoundError as error:
                 if error.name.startswith("keyquorum"):
                     raise

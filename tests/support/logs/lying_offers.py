@@ -1,6 +1,7 @@
 """A coordinator whose custodians offer false changes."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -29,20 +30,24 @@ class Scene:
         self.first = self.committee.roster_envelope
         new_roster(self.committee, oldest_release=RELEASE)
         self.roster, self.offers, self.statement = self.committee.roster, [], b""
-        self.leaves, self.fetched = [], []
+        self.leaves, self.fetched, self.places = [], [], {}
         self.database = Database(make_engine(f"sqlite:///{folder}/db"))
         ChangeRow.__table__.create(self.database.engine)
         RecordRow.__table__.create(self.database.engine)
         link = SimpleNamespace(id="liar", connected=True, ledger_copies=self)
         self.fanout = SimpleNamespace(roster=self.roster, quorum=self.roster.quorum_of(), links={"liar": link})
         self.contents = stored.Contents(self.database, self.fanout, self.clock)
-        self.changes = Changes(self, None, self.fanout, self.contents, self.clock)
+        self.changes = Changes(self, AsyncMock(), self.fanout, self.contents, self.clock)
 
     def clock(self):
         return 1_800_000_000
 
-    async def append(self, leaf, _request_id):
+    async def append(self, leaf, request_id):
+        self.places.setdefault(request_id, (len(self.leaves), leaf))
         self.leaves.append(leaf)
+
+    async def find(self, request_id):
+        return self.places.get(request_id)
 
     async def Newest(self, _request, **_):
         return copies.NewestResponse(offers=self.offers)

@@ -176,12 +176,12 @@ class Aging:
 
     def approve(self, name: str) -> None:
         """The custodian's admin waits for a request, and approves it."""
+        eventually(lambda: self.approve_pending(name), f"{name} is asked", 120)
 
-        def approved() -> bool:
-            pending = self.custodian(name, "approve")["pending"]
-            return bool([self.custodian(name, "approve", each["request_id"], "--yes") for each in pending])
-
-        eventually(approved, f"{name} is asked", 120)
+    def approve_pending(self, name: str) -> bool:
+        """Returns whether there was a request."""
+        pending = self.custodian(name, "approve")["pending"]
+        return bool([self.custodian(name, "approve", each["request_id"], "--yes") for each in pending])
 
     def move_into_token(self, name: str, label: str) -> None:
         """The stopped custodian keeps its seeds in this token from now on."""

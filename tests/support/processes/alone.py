@@ -27,6 +27,8 @@ def alone(test: Callable[..., None]) -> Callable[..., None]:
 
     def elsewhere(request: pytest.FixtureRequest, tmp_path: os.PathLike[str]) -> None:
         options = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/t"]
+        if tier := request.config.getoption("tier"):
+            options.append(f"--tier={tier}")
         done = subprocess.run(
             [sys.executable, "-m", "pytest", *options, f"{request.path}::{test.__name__}"],
             cwd=request.config.rootpath,

@@ -18,6 +18,7 @@ from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import KEY, Running, eventually, lay_out, make_quick_to_open, operator_of
 from tests.support.custodian import PASSPHRASE
+from tests.support.fakes.fake_issuer import Issuer
 from tests.support.outside.programs import free_port
 from tests.support.processes.aging import configure
 from tests.support.processes.two_owners import add_hospital
@@ -103,6 +104,34 @@ def github_actions(issuer):
         thread.start()
         try:
             yield server
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+@contextmanager
+def published_keys():
+    """An issuer that publishes its present key by OpenID Connect discovery, on loopback."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            found = {"issuer": issuer.url, "jwks_uri": f"{address}/keys"}
+            body = json.dumps({"keys": [issuer.jwk() | {"kid": "1"}]} if self.path == "/keys" else found).encode()
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, *said):
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        address = f"http://127.0.0.1:{server.server_port}"
+        issuer = Issuer(address)
+        thread = Thread(target=server.serve_forever, args=(0.05,))
+        thread.start()
+        try:
+            yield issuer
         finally:
             server.shutdown()
             thread.join()

@@ -41,7 +41,13 @@ def two_coordinators(cluster: Cluster, folder: Path) -> Iterator[tuple[Door, Doo
         with first.spawn(command, stdout=subprocess.DEVNULL, env=first.environment) as init:
             assert init.wait() == 0
         other = shutil.copytree(layout.coordinator, folder / "second")
-        configure(other / "coordinator.toml", listen=address, metrics_listen=other_metrics, ledger_listen="")
+        configure(
+            other / "coordinator.toml",
+            listen=address,
+            metrics_listen=other_metrics,
+            ledger_listen="",
+            channels_listen="",
+        )
         second = replace(first, command=[*first.command[:-1], str(other)], log=folder / "second.log")
         own, profile = load_config(layout.coordinator).listen, layout.profile.with_name("second.toml")
         profile.write_text(layout.profile.read_text().replace(own, address))

@@ -14,5 +14,7 @@ later = [name for name in names if name not in (ALONE, FIRST)]
 for session in ([FIRST, *later] if later or FIRST in names else [], [ALONE] if ALONE in names else []):
     with tempfile.TemporaryDirectory() as folder, Reader(Path(folder), {"sops", "evidence"}) as reader:
         for name in session:
+            if name == "variational-loop":
+                reader.install("scipy")
             reader.follow(name, rewrite=True)
             print(f"wrote {name}.md")

@@ -109,6 +109,12 @@ class Reader:
             if rewrite:
                 page.write_text(with_outputs(text, outputs))
 
+    def install(self, package):
+        """Gives the scripts in this folder a package, and all commands the settings for the package index."""
+        install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", self._folder, package]
+        subprocess.run(install, check=True)
+        self._environment |= {name: value for name, value in os.environ.items() if name.startswith("PIP_")}
+
     def _filled(self, text):
         text = text.replace("127.0.0.1", self._address)
         return re.sub(r"(?<![\w-])[A-Z][A-Z0-9-]+(?![\w-])", lambda name: self._kept.get(name[0], name[0]), text)

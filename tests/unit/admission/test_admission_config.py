@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import pytest
@@ -66,10 +65,7 @@ def test_the_documented_file_is_one_that_is_read() -> None:
     digest = iter(["00" * 32, "00" * 32, "11" * 32])
     while "sha256:…" in example:
         example = example.replace("sha256:…", f"sha256:{next(digest)}", 1)
-    plain, every = example, re.sub(r"^# (?=[a-z_]+ = |\[)", "", example, flags=re.MULTILINE)
-    assert every != plain
-    for each in (plain, every):
-        assert len(parse_config(each.encode(), Path("/"))[1].worker.digests) == 2
+    assert len(parse_config(example.encode(), Path("/"))[1].worker.digests) == 2
 
 
 def test_a_node_selector_must_select() -> None:

@@ -56,6 +56,7 @@ NAMES = [
     "HeldRevocations",
     "Job",
     "JobEvent",
+    "JobExecutor",
     "JobFailedError",
     "JobFunction",
     "KeyHealth",
@@ -108,7 +109,7 @@ METHODS = [
     *("approval_ask", "approvals", "approve"),
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",
     "age_file_key", "age_recipient", "cipher",
-    "delete",
+    "cancel_on_error", "delete", "service_export",
     "derive_key", "drill_cancel", "drill_report", "drill_run", "drills", "encrypt", "job", "jobs", "key", "key_create",
     "key_destroy", "key_epochs", "key_repair", "key_rotate", "keys", "result", "revocations", "revoke", "rewrap",
     "logs", "submit_array", "workers",
@@ -179,7 +180,8 @@ def test_every_type_that_a_public_function_method_or_property_returns_is_exporte
 
 @pytest.mark.quick
 def test_both_clients_have_these_methods_with_the_same_parameters() -> None:
-    assert public(Client) == public(AsyncClient) == sorted(METHODS)
+    assert public(AsyncClient) == sorted(METHODS)
+    assert public(Client) == sorted([*METHODS, "executor"])  # asynchronous code uses run_in_executor
     for name in METHODS:
         ours = inspect.signature(getattr(Client, name)).parameters
         theirs = inspect.signature(getattr(AsyncClient, name)).parameters

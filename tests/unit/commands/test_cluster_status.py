@@ -150,6 +150,11 @@ def _restored(message: pb.ClusterStatusResponse) -> None:
     custodian(message, "ch-1").described.restored = True
 
 
+def _unapproved(message: pb.ClusterStatusResponse) -> None:
+    _restored(message)
+    custodian(message, "ch-1").described.ledger_warnings.append(f"run: keyquorum-custodian approve {'a' * 32}")
+
+
 def _open(message: pb.ClusterStatusResponse) -> None:
     custodian(message, "ch-1").health.circuit = "open"
 
@@ -180,6 +185,7 @@ def _unmentioned(message: pb.ClusterStatusResponse) -> None:
         (_hung, "no report for 5 min"),
         (_alarmed, "stopped by a ledger alarm"),
         (_restored, "restored from a backup, and still needs testimonies"),
+        (_unapproved, "restored from a backup, and waits for its admin's approval"),
         (_open, "paused after repeated failures"),
         (_stale, "stale: it has no seeds of this epoch"),
         (_not_yet, "no report since this epoch was made"),
@@ -524,3 +530,10 @@ async def test_an_epoch_is_covered_only_by_the_backups_of_a_quorum(world, tmp_pa
     text = console.file.getvalue()
     assert "backups: ch-1 3 h ago, de-1 3 h ago, de-2 unknown, fr-1 never, is-1 3 h ago" in text
     assert ("No quorum has a backup of demo epoch 1." in text) is not is_covered
+
+
+@pytest.mark.parametrize(("problem", "headline"), [("lost", "HAS LOST DATA"), ("rebuilding", "IS REBUILDING")])
+async def test_the_headline_names_a_loss_that_no_table_shows(world, tmp_path, problem, headline):
+    async with cluster(world, tmp_path) as (coordinator, client):
+        coordinator.change = lambda message: message.storage_problems.update({problem: "a job"})
+        assert (await client.status()).headline == f"THE COORDINATOR {headline}"

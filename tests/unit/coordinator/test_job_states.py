@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -228,6 +230,36 @@ async def test_a_talkative_worker_fills_no_table_and_still_finishes(
     assert [event.state for event in await held.events(JOB, 10)] == [JobState.UPLOADING, JobState.COMPLETED]
 
 
+async def test_a_report_is_stored_although_its_worker_hangs_up_while_the_database_is_busy(held):
+    free = threading.Event()
+    busy = asyncio.create_task(held.database.write(lambda _: free.wait()))
+    changed = held.changes(JOB)
+    report = asyncio.create_task(held.report(JOB, "w1", "running", ""))
+    await asyncio.sleep(0.01)
+    report.cancel()
+    await asyncio.sleep(0.01)
+    free.set()
+    await busy
+    async with asyncio.timeout(10):
+        await changed.wait()
+    assert (await held.get(JOB)).state is JobState.RUNNING
+
+
+async def test_simultaneous_reports_share_a_transaction_and_each_has_its_own_answer(held):
+    with patch.object(held.database, "write", wraps=held.database.write) as write:
+        first, unknown, foreign, second = await asyncio.gather(
+            held.report(JOB, "w1", "attesting", ""),
+            held.report("b" * 26, "w1", "running", ""),
+            held.report(JOB, "w2", "uploading", ""),
+            held.report(JOB, "w1", "running", ""),
+            return_exceptions=True,
+        )
+    assert write.call_count == 1
+    assert (first.state, second.state) == (JobState.ATTESTING, JobState.RUNNING)
+    assert (unknown.reason, foreign) == (Reason.NOT_FOUND, None)
+    assert (await held.get(JOB)).state is JobState.RUNNING
+
+
 async def test_only_the_holder_s_signs_of_life_keep_a_job(tmp_path: Path) -> None:
     now = 1000
     engine = engine_of(tmp_path / "c.db")
@@ -242,6 +274,38 @@ async def test_only_the_holder_s_signs_of_life_keep_a_job(tmp_path: Path) -> Non
     now += TIMEOUT + 5
     jobs.touch(JOB, "w2")
     assert [job.state for job in await jobs.sweep()] == [JobState.READY]
+    database.close()
+
+
+@pytest.mark.parametrize(("claims", "is_own", "taken_early"), [(1, True, 1), (8, True, 0), (1, False, 0)])
+async def test_a_late_first_report_costs_no_attempt_in_a_mass_start_or_at_another_coordinator(
+    tmp_path, claims, is_own, taken_early
+):
+    now = 1000
+    database = Database(engine_of(tmp_path / "c.db"))
+    jobs, other = (JobStore(database, clock=lambda: now, worker_timeout=30) for _ in range(2))
+    for letter in "abcdefgh"[:claims]:
+        await jobs.submit(new_job(letter * 26))
+        await jobs.commit(letter * 26, b"opening")
+        await jobs.claim(f"w-{letter}", letter * 26)
+    sweeping = jobs if is_own else other
+    now += 15
+    assert len(await sweeping.sweep()) == taken_early
+    now += 20
+    assert len(await sweeping.sweep()) == claims - taken_early
+    database.close()
+
+
+async def test_the_first_worker_of_a_mass_start_also_gets_the_whole_timeout(tmp_path):
+    now = 1000
+    database = Database(engine_of(tmp_path / "c.db"))
+    jobs = JobStore(database, clock=lambda: now, worker_timeout=30)
+    for letter in "abcdefgh":
+        await jobs.submit(new_job(letter * 26))
+        await jobs.commit(letter * 26, b"opening")
+        await jobs.claim(f"w-{letter}", letter * 26)
+        now += 2
+    assert await jobs.sweep() == []
     database.close()
 
 

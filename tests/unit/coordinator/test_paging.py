@@ -77,7 +77,7 @@ async def test_an_operator_gets_every_page(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_a_custodian_repeats_its_epochs_only_after_a_change(tmp_path: Path) -> None:
+async def test_a_custodian_repeats_epochs_only_after_a_change_and_names_owners_only_if_asked(tmp_path: Path) -> None:
     committee = build_committee(tmp_path)
     committee.open_all()
     committee.generate()
@@ -90,6 +90,13 @@ async def test_a_custodian_repeats_its_epochs_only_after_a_change(tmp_path: Path
     node.epochs.retire("key-1", 1, 5)
     changed = await service.Describe(pb.DescribeRequest(keys_digest=first.keys_digest), None)
     assert [each.state for each in changed.keys] == ["retired"]
+
+    # An earlier coordinator would show them to all owners, and does not ask.
+    quota = node.gate.checks.own.quota
+    quota.count("alice", changed.now, quota.limit)
+    assert not (await service.Describe(pb.DescribeRequest(), None)).busy_owners
+    asked = await service.Describe(pb.DescribeRequest(with_busy_owners=True), None)
+    assert [each.owner for each in asked.busy_owners] == ["alice"]
     committee.close()
 
 

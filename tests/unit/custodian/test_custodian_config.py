@@ -63,7 +63,7 @@ def test_what_is_written_reads_back(tmp_path: Path) -> None:
     ],
 )
 def test_a_configuration_nobody_meant_is_refused(tmp_path: Path, line: str, reason: Reason) -> None:
-    text = render_config(config(tmp_path)).replace("releases_per_owner_per_hour = 1000\n", "")
+    text = render_config(config(tmp_path)).replace("releases_per_owner_per_hour = 1000000\n", "")
     text = text.replace("max_cosignature_age = 600\n", "").replace('witness_listen = ""\n', "")
     (tmp_path / "custodian.toml").write_text(text.replace("shutdown_grace = 10\n", "") + line + "\n")
     with pytest.raises(MalformedError) as caught:
@@ -244,12 +244,20 @@ def test_operators_have_a_threshold_that_can_be_met(tmp_path: Path, threshold: i
 # -- quota -----------------------------------------------------------------------------------------------------------
 
 
+def test_a_new_custodian_has_a_quota_for_a_kms_and_an_older_file_keeps_its_own(tmp_path: Path) -> None:
+    file, text = tmp_path / "custodian.toml", render_config(config(tmp_path))
+    file.write_text(text)
+    assert load_config(tmp_path).releases_per_owner_per_hour == 1_000_000
+    file.write_text(text.replace("releases_per_owner_per_hour = 1000000\n", ""))
+    assert load_config(tmp_path).releases_per_owner_per_hour == 1000
+
+
 def test_a_quota_slides_with_the_hour_and_is_each_owner_s_own() -> None:
-    quota = Quota(2, [("alice", NOW - 3599, 1), ("alice", NOW, 1)])
+    quota = Quota(2, [("alice", NOW - 3599, 1, ""), ("alice", NOW, 1, "")])
     with pytest.raises(RefusedError) as caught:
         quota.check("alice", NOW)
     assert caught.value.reason is Reason.QUOTA
-    assert "1 s" in caught.value.next_step
+    assert ("1 s" in caught.value.next_step, caught.value.retry_after) == (True, 1)
     quota.check("bob", NOW)
     quota.check("alice", NOW + 1)
     quota.count("alice", NOW + 1)

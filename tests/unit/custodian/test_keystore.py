@@ -78,7 +78,7 @@ def test_what_was_stored_is_there_again_after_opening(tmp_path: Path) -> None:
     assert again.epoch("key-1", 2) is None
     assert again.seeds(epoch) == seeds
     assert release_count(again) == 1
-    assert again.releases_since(NOW) == [("alice", NOW + 1, 1)]
+    assert again.releases_since(NOW) == [("alice", NOW + 1, 1, "")]
     again.close()
 
 

@@ -16,8 +16,9 @@ from keyquorum.gateway.calls import Metrics
 from keyquorum.gateway.http import Head
 from keyquorum.gateway.keys import Keyring
 from keyquorum.gateway.kubernetes import KmsPlugin
+from keyquorum.gateway.shares import Shares
 from keyquorum.gateway.transit import Transit
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.release.ciphertext import Header, SlotKey, epoch_of
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as kms
 
@@ -36,13 +37,14 @@ class Scene:
         session.newest = self.newest
         session.require_not_ended = Mock()
         monkeypatch.setattr(source, "Epochs", lambda *_: SimpleNamespace(keep=self.keep))
+        monkeypatch.setattr(source, "StockCopies", lambda *_: AsyncMock())
         monkeypatch.setattr(source, "most_slots", lambda _: 1000)
         monkeypatch.setattr(source.Source, "_new", self.new)
         monkeypatch.setattr(source.Source, "_open", self.open)
         self.cipher = AsyncCipher(session, "app", "app", ("research", ""), "1d", 2, Room())
         self.token = add_caller(folder / "g.toml", "a", ["app"], ["encrypt", "decrypt"], None, {"classification": "a"})
         self.keyring = Keyring(folder / "g.toml", lambda _: self.cipher, Metrics(), timeout=60, check_every=0)
-        self.transit = Transit(self.keyring, Mock())
+        self.transit = Transit(self.keyring, Mock(), Shares(list, Metrics()))
 
     async def newest(self, *_):
         return Mock(epoch=self.epoch, certificate_sha256=str(self.epoch))
@@ -59,7 +61,8 @@ class Scene:
         return keys
 
     async def open(self, record, headers):
-        return {each.to_bytes(): self.keys[each.to_bytes()] for each in headers}
+        unknown = RefusedError(Reason.UNSEAL, "no such slot")
+        return {each.to_bytes(): self.keys.get(each.to_bytes(), unknown) for each in headers}
 
     async def call(self, route, **body):
         head = Head("PUT", f"/v1/transit/{route}/app", {b"x-vault-token": self.token.encode()}, "unix", 0)
@@ -117,7 +120,7 @@ async def test_calls_that_time_out_leave_a_limited_number_of_requests(scene, cal
     scene.session.certified = certified
     back.set()
     await asyncio.wait(left)
-    assert len(left) <= 128
+    assert len(left) <= 2 * 128  # each request can have a batch of its own
     assert waiting <= 4096
     assert not scene.cipher._fetching
 

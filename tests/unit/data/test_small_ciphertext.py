@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 
 from keyquorum_core import derivation
 from keyquorum_core.changes.owners import open_owners
-from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.crypto.signing import PublicIdentity, peek_payload
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.data_notice import slots_file
@@ -16,7 +16,8 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.ciphertext import Header, SlotKey
 from keyquorum_core.release.key_request import open_key_request
 from keyquorum_core.release.slots import Scope, most_slots
-from scripts.vectors.owners.make_small_vectors import REQUEST
+from keyquorum_core.release.stock_copy import open_stock, sign_stock, stock_digest
+from scripts.vectors.owners.make_small_vectors import ALICE, REQUEST
 from tests.support.samples.signed_vectors import load
 
 FILE = load("small-ciphertext")
@@ -37,6 +38,9 @@ def replay(vector):
     elif vector["operation"] == "change":
         change, value = open_owners(vector["envelope"])
         assert (change.digest, value.topic.tag, value.oldest) == (vector["digest"], vector["tag"], 2)
+    elif vector["operation"] == "stock":
+        entries = open_stock(vector["envelope"], OWNER, stock_digest(SCOPE.digest, FILE["certificate_sha256"], OWNER))
+        assert [[each.hex() for each in entry] for entry in entries] == vector["entries"]
     else:
         ciphertext = bytes.fromhex(vector["ciphertext"])
         header = Header.parse(ciphertext)
@@ -69,6 +73,16 @@ def test_the_layout_is_that_of_the_specification():
         hashlib.sha256(REQUEST.payload()).hexdigest()
         == "3c3011ceecadbd25f41cbc221c4b3934afd6407dc72d2bd0b07b72498d232723"
     )
+
+
+def test_the_copy_of_a_stock_has_the_bytes_of_the_specification():
+    made_for = H("keyquorum/v1/stock", SCOPE.digest, b"ab" * 32, OWNER.to_bytes())
+    assert stock_digest(SCOPE.digest, "ab" * 32, OWNER) == made_for
+    envelope = sign_stock(ALICE, made_for, [(b"t" * 24, b"c" * 16)])
+    expected = b'{"entries":"%s","made_for":"%s"}' % (base64.b64encode(b"t" * 24 + b"c" * 16), made_for.hex().encode())
+    assert peek_payload(envelope, "application/vnd.keyquorum.stock.v1+json", "stock") == expected
+    largest = [(bytes(24), bytes(16))] * 1000
+    assert open_stock(sign_stock(ALICE, made_for, largest), OWNER, made_for) == largest
 
 
 @pytest.mark.parametrize(("needed", "size", "room"), [(3, 5, 1000), (5, 9, 468)])

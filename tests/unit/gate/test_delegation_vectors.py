@@ -16,8 +16,8 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.key_request import delegate_sha256, open_owned
-from keyquorum_core.workloads import Issuers, Login, read_token, sealing_info
-from scripts.vectors.owners.make_delegation_vectors import CI, login
+from keyquorum_core.workloads import IssuerKeys, Issuers, Login, read_token, sealing_info
+from scripts.vectors.owners.make_delegation_vectors import CI, key_set, login
 from tests.support.ceremonies import refused
 from tests.support.fakes.fake_issuer import Issuer
 
@@ -49,6 +49,10 @@ def run(vector):
         token = read_token(vector["token"])
         issuers(FILE["issuers"]).get("github").verify(token, FILE["audience"], FILE["now"])
         read_members(Delegation, Fields(dict(FILE["delegation"]), "delegation")).require_claims(token)
+    elif vector["operation"] == "key-set":
+        fetched = IssuerKeys.open(envelope_of(vector), FILE["audience"].split(":")[1])
+        issuer = issuers(FILE["issuers"]).get("eks").with_fetched(fetched, at=FILE["now"], now=FILE["now"])
+        issuer.verify(read_token(VECTORS["a valid token"]["token"]), FILE["audience"], FILE["now"])
     elif vector["operation"] == "request":
         request = open_owned(envelope_of(vector), TEAM).document
         assert (request.context().hex(), delegate_sha256(request)) == (vector["context"], vector["delegate_sha256"])
@@ -84,6 +88,9 @@ def test_the_bytes_are_pinned():
         "name",
         "token",
     ]
+    members = json.loads(key_set().payload())
+    assert [*members, *members["keys"][0]] == ["cluster_id", "fetcher", "issued_at", "issuer", "keys", "url", "jwk"]
+    assert IssuerKeys.PAYLOAD_TYPES == ("application/vnd.keyquorum.issuer-keys.v1+json",)
     _, cluster_id, fingerprint = FILE["audience"].split(":")
     assert sealing_info(cluster_id, "ch-1", fingerprint).hex() == FILE["sealing_info"]
 
@@ -117,6 +124,12 @@ def test_a_spiffe_issuer_vouches_only_for_its_trust_domain():
 def test_private_weak_and_broken_keys_of_issuers_are_refused(change):
     with pytest.raises(MalformedError):
         issuers({"a": {"url": "https://a.example", "keys": [Issuer().jwk() | change]}})
+
+
+@pytest.mark.parametrize("members", [{}, {"fetcher": "0" * 63}, {"fetcher": "0" * 64, "keys": [Issuer().jwk()]}])
+def test_an_issuer_has_either_keys_or_a_fetcher(members):
+    with pytest.raises(MalformedError):
+        issuers({"a": {"url": "https://a.example", **members}})
 
 
 def test_a_delegation_to_a_person_has_no_claims():

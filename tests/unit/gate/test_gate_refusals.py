@@ -12,7 +12,7 @@ from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.parts import DataInput
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import payload, sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service, revocation_id
@@ -246,3 +246,18 @@ def test_a_service_runs_only_while_the_ledger_has_decided_on_it(scene, committee
     refused(Reason.LEDGER_UNWITNESSED, require, signed, other)
     enter(committee, owners_change(committee, signer, Withdrawal(**who, service="model")))
     refused(Reason.REVOKED, require, signed, subject)
+
+
+def test_a_drill_can_refuse_a_release(scene, monkeypatch):
+    def forked(epoch):
+        raise RefusedError(Reason.CANARY, f"the drill's log for {epoch.key_id} has forked")
+
+    monkeypatch.setattr(scene.node.gate.checks, "drill", forked)
+    gate.refused(scene.node, scene.committee.owner_request(), "ledger", Reason.CANARY)
+
+
+def test_a_custodian_says_that_its_clock_was_set_back(committee):
+    policy = committee.open_all()["ch-1"].policy
+    assert policy.clock_problem() == ""
+    committee.clock.now -= 3600
+    assert policy.clock_problem().startswith("ITS CLOCK WAS SET BACK")

@@ -52,6 +52,12 @@ def test_a_wrong_file_is_refused(text, said):
         parse_config(text.encode())
 
 
+@pytest.mark.parametrize("date", ['"2100-01-01 00:00:00Z"', "2100-01-01 00:00:00Z", "2100-01-01T01:00:00+01:00"])
+def test_a_date_can_have_a_space_and_needs_no_quotation_marks(date):
+    (caller,) = parse_config(f"{GOOD}until = {date}".encode()).callers.values()
+    assert caller.until == 4102444800
+
+
 def test_allow_prints_a_token_that_is_stored_only_as_a_digest(tmp_path, capsys):
     file = tmp_path / "gateway.toml"
     assert gateway("allow a --key app --classification research --reuse 5m") == 0

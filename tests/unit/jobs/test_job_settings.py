@@ -2,12 +2,15 @@
 
 import gzip
 import hashlib
+import inspect
 import shutil
 import subprocess
 import sys
 
 import pytest
 
+import keyquorum
+from keyquorum.jobs.folders import settings as members
 from keyquorum.jobs.folders.attachments.packages import Target, wheels_for
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum_core.errors import KeyquorumError
@@ -35,6 +38,33 @@ def index(tmp_path, monkeypatch):
 
 def packages(folder):
     return [file.name.split("/")[2] for file in read_folder(folder).files if file.name.startswith("~keyquorum/")]
+
+
+def test_submit_has_an_argument_for_each_member():
+    assert {*members._SETTINGS, *members._OPTIONS} <= set(inspect.signature(keyquorum.Client.submit).parameters)
+
+
+def test_arguments_amend_the_file_and_their_paths_start_at_the_present_folder(folder, monkeypatch):
+    text = '[data]\nold = "/data/a"\nkept = "/data/b"\n[secrets]\nKEY = { file = "old.key" }\n'
+    write(folder, {"job.toml": text + '[egress]\nallow = "old.example.com:443"', "old.key": "replaced"})
+    monkeypatch.chdir(write(folder.parent, {"new.key": "hunter2"}))
+    given = {"data": {"new": "/data/a"}, "secrets": {"KEY": {"file": "new.key"}}, "egress": "A.example.com:443"}
+    found = read_folder(folder, contents={**given, "stream": True, "image": None})
+    assert found.settings.data == {"kept": "/data/b", "new": "/data/a"}
+    assert found.settings.secrets == {"KEY": folder.parent / "new.key"}
+    assert (found.settings.options.egress, found.settings.options.stream) == (("a.example.com:443",), True)
+    assert [file.name for file in found.files] == ["main.py", "~keyquorum/secrets"]
+    assert read_folder(folder, contents={"egress": []}).settings.options.egress == ()
+
+
+@pytest.mark.parametrize(
+    "given",
+    [{"secrets": {"TOKEN": "hunter2"}}, {"secrets": "hunter2"}, {"data": ["a"]}, {"egress": 5}, {"python": 3.1}],
+)
+def test_a_bad_argument_is_named_without_a_secret(folder, given):
+    with pytest.raises(keyquorum.MalformedError, match=f"submit.*{next(iter(given))}") as caught:
+        read_folder(folder, contents=given)
+    assert "hunter2" not in str(caught.value)
 
 
 def test_ordinary_spellings_are_taken(folder):

@@ -10,10 +10,12 @@ from keyquorum.admin.inbox.completion import key_steps
 from keyquorum.admin.inbox.holdings import Holding, Holdings
 from keyquorum.admin.inbox.planning import plan
 from keyquorum.admin.status.health import KeyHealth
+from keyquorum.cli.operators.cluster_plan import _unchanged
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, new_ceremony_id
 from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.joining.documents import MEMBERS, read_members
 from keyquorum_core.joining.register import Register
@@ -212,3 +214,15 @@ def test_an_operator_whose_chain_begins_after_a_replacement_still_rotates(planne
     holds = {**planner.held.holds, "is-1": frozenset()}
     steps = [each.kind for each in key_steps(second.roster, view, planner.held.keys, holds)]
     assert steps == ["replace", "rotate"]
+
+
+def test_a_plan_expects_no_statement_of_the_custodians_that_it_replaces(planner, capsys):
+    away = Confirmation(Outcome.DECIDED, {"is-1": "unreachable"})
+    inbox = Mock(outcomes=lambda digests, **_: dict.fromkeys(digests, away))
+    view = Mock(in_ledger={"policy": None}, base=lambda slot: Mock(title=slot), is_revoked=lambda _: False)
+    view.register.roster = Mock(custodians=planner.roster.custodians)
+    *others, last = planner.roster.custodians
+    after = Mock(custodians=[*others, replace(others[0], id=last.id)])
+    for planned, is_expected in (([], False), ([Mock(kind="roster", slot="roster", roster=after)], True)):
+        _unchanged(inbox, view, planned)
+        assert ("because this plan replaces their keys" in capsys.readouterr().err) is is_expected

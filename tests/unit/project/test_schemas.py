@@ -1,9 +1,9 @@
-"""The reference's tables of members, and the schemas that are made from them, agree with the real parsers."""
+"""The declarations of the configuration files give tables and schemas that agree with the real parsers."""
 
 from __future__ import annotations
 
-import contextlib
 import copy
+import dataclasses
 import json
 import re
 import tomllib
@@ -12,20 +12,26 @@ from pathlib import Path
 import jsonschema
 import pytest
 import yaml
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from keyquorum.admin.collateral.folder import Folder
 from keyquorum.admin.inbox.declaration import read_declaration
+from keyquorum.cluster.files.documents import load_document
 from keyquorum.cluster.profile import load_profile
 from keyquorum.gateway import config as gateway
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.jobs.services.folder import read_service
+from keyquorum.prepare.pipeline import load_pipeline
 from keyquorum_admission import config as admission
 from keyquorum_coordinator import config as coordinator
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.words import words_of
+from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_custodian import config as custodian
 from keyquorum_gpu_worker import config as worker
 from keyquorum_gpu_worker.agent.settings import parse_settings
+from scripts.reference import declaration, member_tables
 from scripts.reference.markdown import FOLDER, ROOT
 from scripts.reference.schemas import schemas
 from tests.support.client_world import the_world
@@ -43,22 +49,61 @@ PARSERS = {
     "gateway.toml": lambda file: gateway.parse_config(file.read_bytes()),
     "collateral.toml": lambda file: Folder(file.parent),
     "admission.toml": admission.load_config,
+    "controls.yaml": lambda file: read_controls(load_document(file.read_bytes(), file.name)),
+    "pipeline.toml": load_pipeline,
 }
+PROBES = (True, 1, "x", ["x"], {})
+READ_LATER = {("cluster.yaml", name) for name in ("quorum", "workers", "issuers", "oldest_release")}
+"""Members that the file's parser passes on, to those of rosters, inventories and lists of members."""
+NEEDED_BY_A_NEIGHBOUR = {
+    "agent.toml": {"secret"},
+    "profile.toml": {"state_dir"},
+    "pipeline.toml": {"column", "bounds", "edges", "groups"},
+}
+"""Members that are required only together with another one."""
+BOUNDED_BY_A_NEIGHBOUR = {"operator_threshold", "count"}
+KINDS = {"do", "what"}
+"""Members of a pipeline that choose which other members their table has."""
+ALTERNATIVES = {"bins", "date", "prefix", "categories"}
+"""A pipeline's column has only one of these."""
+LARGEST_INTEGER = 2**53 - 1
+
 NODE = {"cluster": "demo", "listen": "127.0.0.1:1"}
+ISSUERS_KEY = ec.generate_private_key(ec.SECP256R1()).public_key()
+SERVICE = {
+    "issuer": "https://attest.example",
+    "evidence": "az-snp-vtpm",
+    "keys": [ISSUERS_KEY.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()],
+    "report_data_claim": "a",
+    "measurement_claim": "b",
+}
+CUSTODIAN = {"id": "ch-1", "jurisdiction": "CH", "admin_listen": "127.0.0.1:2", "metrics_listen": ""}
+CONTROL = {
+    "description": "research",
+    "inspection": {},
+    "approvals": {"of": ["olga"], "count": 1},
+    "quorum": {},
+    "preparation": {},
+}
 WITHOUT_EXAMPLE = {
-    "custodian.toml": NODE | {"id": "ch-1", "jurisdiction": "CH", "admin_listen": "127.0.0.1:2", "metrics_listen": ""},
+    "custodian.toml": NODE | CUSTODIAN | {"attestation_services": [SERVICE]},
     "coordinator.toml": NODE | {"name": "main", "drills": {}},
     "gateway.toml": {
         "keys": {"demo": {"classification": "research"}},
         "callers": {"ci": {"token_sha256": "11" * 32, "keys": ["demo"], "actions": ["encrypt"]}},
     },
     "collateral.toml": {},
+    "controls.yaml": {
+        "name": "mine",
+        "title": "Mine",
+        "classifications": {"research": CONTROL},
+        "ceremonies": {name: {"operators": 1} for name in ("enrol", "rotate", "destroy")},
+    },
 }
 SECTIONS = {name: {} for name in ("nodes", "tdx", "az-snp-vtpm", "az-tdx-vtpm", "nitro", "nitro-tpm")}
 SECTIONS["tpm2"] = {"ak_handle": "0x81010100", "pcrs": [0]}
-READ_LATER = {("cluster.yaml", "quorum"), ("cluster.yaml", "workers"), ("cluster.yaml", "oldest_release")}
-"""Members that the file's parser passes on, to those of rosters and inventories."""
-PROBES = (True, 1, "x", ["x"], {})
+SECTIONS["service-tokens"] = {"services": [{"api": "program", "program": "a"}]}
+WORKLOAD = {"acts_for": "team", "name": "ci", "issuer": "forge", "login": "127.0.0.1:2"}
 
 
 def example(name):
@@ -71,6 +116,41 @@ def example(name):
     return yaml.safe_load(block) if name.endswith(".yaml") else tomllib.loads(block)
 
 
+def without(document, *names):
+    return {name: value for name, value in document.items() if name not in names}
+
+
+def valid_documents(name, folder):
+    """Together, they have each table of the file. Several are needed where members exclude each other."""
+    if name in WITHOUT_EXAMPLE:
+        return [WITHOUT_EXAMPLE[name]]
+    if name == "pipeline.toml":
+        blocks = re.findall(r"```toml\n(.*?)```", (FOLDER / "pipeline.md").read_text(), re.DOTALL)
+        return [tomllib.loads(block) | {"input": {}} for block in blocks]
+    if name == "profile.toml":
+        the_world().write_profile(folder, "127.0.0.1:1")
+        person = tomllib.loads((folder / name).read_text())
+        cluster = without(person, "owner", "operator")
+        return [person, *(cluster | {"workload": WORKLOAD | {"source": each}} for each in ("kubernetes", "spiffe"))]
+    shown = example(name)
+    if name == "worker.toml":
+        return [shown | SECTIONS, without(shown, "sev-snp") | {"development": {"dir": "chip"}}]
+    if name == "agent.toml":
+        return [shown, shown | {"files": [{"secret": "TOKEN", "path": "token"}]}]
+    return [shown]
+
+
+def tables_with_members(name, schema, path=()):
+    """The schema of each table that has a fixed set of members."""
+    if not isinstance(schema, dict) or (name, *path) in READ_LATER:
+        return
+    if "properties" in schema:
+        yield schema
+    below = {"[]": schema.get("items"), "NAME": schema.get("additionalProperties"), **schema.get("properties", {})}
+    for step, inner in below.items():
+        yield from tables_with_members(name, inner, (*path, step))
+
+
 def toml(value):
     if isinstance(value, dict):
         return "{" + ", ".join(f"{json.dumps(name)} = {toml(each)}" for name, each in value.items()) + "}"
@@ -80,27 +160,26 @@ def toml(value):
 class File:
     """A valid file, and what the parser and the schema say about changed copies of it."""
 
-    def __init__(self, name, folder):
-        self.name, self.path, self.schema = name, folder / name, SCHEMAS[name]
-        (folder / "signer.json").write_text("{}")
-        if name == "profile.toml":
-            the_world().write_profile(folder, "127.0.0.1:1")
-            self.valid = tomllib.loads(self.path.read_text())
-        else:
-            self.valid = WITHOUT_EXAMPLE[name] if name in WITHOUT_EXAMPLE else example(name)
-        if name == "worker.toml":
-            self.valid |= SECTIONS
+    def __init__(self, name, folder, valid):
+        self.name = name
+        self.path = folder / name
+        self.schema = SCHEMAS[name]
+        self.valid = valid
 
     def parse(self, document):
         lines = (f"{json.dumps(name)} = {toml(value)}\n" for name, value in document.items())
         self.path.write_text(json.dumps(document) if self.name.endswith(".yaml") else "".join(lines))
         return PARSERS[self.name](self.path)
 
-    def parses(self, document):
-        with contextlib.suppress(KeyquorumError):
+    def refusal(self, document):
+        try:
             self.parse(document)
-            return True
-        return False
+        except KeyquorumError as error:
+            return error
+        return None
+
+    def parses(self, document):
+        return self.refusal(document) is None
 
     def fits(self, document):
         return jsonschema.Draft7Validator(self.schema).is_valid(document)
@@ -132,59 +211,115 @@ class File:
                     yield path, schema
 
     def members(self):
-        return [((*path, name), each) for path, table in self.tables() for name, each in table["properties"].items()]
+        """The path and the schema of each member of those tables, and whether the schema requires it."""
+        for path, table in self.tables():
+            for name, member in table["properties"].items():
+                if (self.name, *path, name) not in READ_LATER:
+                    yield (*path, name), member, name in table.get("required", ())
+
+    def asks_for(self, path):
+        """The members that the parser asks for in this table."""
+        unknown = self.changed((*path, "unheard_of"), "x")
+        assert not self.fits(unknown)
+        return set(self.refusal(unknown).expected.removeprefix("only ").split(", "))
+
+    def members_asked_for(self):
+        """Leaves out the members that the other ones of their table exclude."""
+        asked = {path: self.asks_for(path) for path, _ in self.tables()}
+        for path, member, _ in self.members():
+            is_absent = self.changed(path, None) == self.valid
+            if path[-1] in asked[path[:-1]] and not (is_absent and path[-1] in ALTERNATIVES):
+                yield path, member
+
+
+def files_of(name, folder):
+    (folder / "signer.json").write_text("{}")
+    return [File(name, folder, valid) for valid in valid_documents(name, folder)]
 
 
 @pytest.fixture(params=SCHEMAS)
-def file(request, tmp_path, monkeypatch):
+def files(request, tmp_path, monkeypatch):
     monkeypatch.setenv("TOKEN", "a secret of the example")
-    return File(request.param, tmp_path)
+    return files_of(request.param, tmp_path)
 
 
-def test_the_example_is_valid(file):
-    jsonschema.Draft7Validator.check_schema(file.schema)
-    file.parse(file.valid)
-    jsonschema.validate(file.valid, file.schema)
+def test_the_examples_are_valid(files):
+    for file in files:
+        jsonschema.Draft7Validator.check_schema(file.schema)
+        file.parse(file.valid)
+        jsonschema.validate(file.valid, file.schema)
 
 
-def test_the_reference_has_exactly_the_members_that_the_parser_knows(file):
-    for path, table in file.tables():
-        unknown = file.changed((*path, "unheard_of"), "x")
-        assert not file.fits(unknown)
-        with pytest.raises(KeyquorumError) as refused:
-            file.parse(unknown)
-        if path[:1] != ("secrets",):  # this refusal shows both forms of a secret
-            known = set(refused.value.expected.removeprefix("only ").split(", "))
-            unused = {"secret"} if path[:1] == ("files",) else set()  # the example's file has `data` instead
-            assert known | unused == set(table["properties"]), f"{file.name}: see its table in docs/reference"
+def test_the_reference_has_exactly_the_members_that_the_parser_knows(files):
+    name = files[0].name
+    for table in tables_with_members(name, SCHEMAS[name]):
+        places = [(file, path) for file in files for path, schema in file.tables() if schema is table]
+        assert places, f"no example has the table with {list(table['properties'])}"
+        known = set().union(*(file.asks_for(path) for file, path in places))
+        if places[0][1][:1] != ("secrets",):  # this refusal shows both forms of a secret
+            assert known == set(table["properties"]), f"{name}: see scripts/reference/files"
 
 
-def test_the_schema_accepts_what_the_parser_accepts(file):
-    for path, _ in file.members():
-        if (file.name, *path) in READ_LATER:
-            continue
-        for value in (*PROBES, None):
-            document = file.changed(path, value)
-            assert file.fits(document) or not file.parses(document), (path, value)
+def test_the_schema_accepts_what_the_parser_accepts(files):
+    for file in files:
+        for path, _, _ in file.members():
+            for value in (*PROBES, None):
+                document = file.changed(path, value)
+                assert file.fits(document) or not file.parses(document), (path, value)
 
 
-def test_ranges_and_choices_are_those_of_the_parser(file):
-    for path, member in file.members():
-        low, high = member.get("minimum"), member.get("maximum")
-        values = (low - 1, low, high, high + 1) if high else (*member["enum"], "x") if "enum" in member else ()
-        for document in (file.changed(path, value) for value in values):
-            assert file.fits(document) == file.parses(document), document
+def test_the_schema_requires_what_the_parser_misses(files):
+    for file in files:
+        for path, _, required in file.members():
+            missed = f"member {path[-1]!r} is missing" in str(file.refusal(file.changed(path, None)))
+            if missed and path[-1] not in NEEDED_BY_A_NEIGHBOUR.get(file.name, ()):
+                assert required, path
 
 
-@pytest.mark.parametrize("name", ["job.toml", "service.toml", "custodian.toml", "coordinator.toml", "gateway.toml"])
+def test_ranges_and_choices_are_those_of_the_parser(files):
+    for file in files:
+        for path, member in file.members_asked_for():
+            if "maximum" in member:
+                low, high = member["minimum"], member["maximum"]
+                for document in (file.changed(path, value) for value in (low - 1, low, high, high + 1)):
+                    assert file.fits(document) == file.parses(document), document
+            elif "enum" in member:
+                expected = file.refusal(file.changed(path, "x")).expected
+                for choice in member["enum"]:
+                    is_known = choice in expected if path[-1] in KINDS else file.parses(file.changed(path, choice))
+                    assert is_known, (path, choice)
+            elif member["type"] == "integer" and path[-1] not in BOUNDED_BY_A_NEIGHBOUR:
+                assert file.parses(file.changed(path, LARGEST_INTEGER)), f"declare the range of {path}"
+
+
+def settings_of(parsed):
+    """Leaves out what differs between equal files: a digest of their bytes, and functions."""
+    parsed = getattr(parsed, "settings", parsed)
+    if dataclasses.is_dataclass(parsed):
+        return without(
+            {each.name: getattr(parsed, each.name) for each in dataclasses.fields(parsed)}, "sha256", "sources"
+        )
+    return parsed
+
+
+def default_of(member):
+    """A number, a truth value, or one text that the table quotes. None if the table describes the default in words."""
+    quoted = re.search(r'Default: `"?([^`"]+)"?`\.$', member.get("description", ""))
+    return member.get("default", quoted and quoted[1])
+
+
+@pytest.mark.parametrize("name", sorted(SCHEMAS.keys() - {"cluster.yaml", "profile.toml", "collateral.toml"}))
 def test_defaults_are_those_of_the_parser(name, tmp_path, monkeypatch):
     monkeypatch.setenv("TOKEN", "a secret of the example")
-    file = File(name, tmp_path)
-    with_default = [(path, member["default"]) for path, member in file.members() if "default" in member]
-    assert with_default
-    for path, default in with_default:
-        given, left_out = (file.parse(file.changed(path, value)) for value in (default, None))
-        assert getattr(given, "settings", given) == getattr(left_out, "settings", left_out), path
+    compared = []
+    for file in files_of(name, tmp_path):
+        for path, member in file.members_asked_for():
+            if (default := default_of(member)) is not None:
+                given = file.parse(file.changed(path, default))
+                left_out = file.parse(file.changed(path, None))
+                assert settings_of(given) == settings_of(left_out), path
+                compared.append(path)
+    assert compared
 
 
 def test_the_examples_and_the_tutorials_fit_the_schemas():
@@ -195,3 +330,21 @@ def test_the_examples_and_the_tutorials_fit_the_schemas():
     assert len(known) > 10
     for name, text in known:
         jsonschema.validate(yaml.safe_load(text) if name.endswith(".yaml") else tomllib.loads(text), SCHEMAS[name])
+
+
+def test_a_declared_table_replaces_only_the_table_after_its_comment():
+    port = declaration.Members(["port"], declaration.between(1, 9), "where it listens", default=7)
+    declared = declaration.File("toy.toml", page="toy.md", tables={"members": [port]})
+    comment = '<!-- Generated by `make reference`: change "members" in scripts/reference/files/toy.py. -->\n'
+    table = "\n| member | value | meaning | default |\n|---|---|---|---|\n| `port` | 1 … 9 | where it listens | 7 |\n"
+    rest = "\nProse.\n\n| another table |\n"
+    for old_table in ("", "\n| outdated |\n", table):
+        assert member_tables.with_tables(comment + old_table + rest, declared) == comment + table + rest
+    with pytest.raises(SystemExit, match="needs this line once"):
+        member_tables.with_tables(rest, declared)
+
+
+def test_the_pages_have_exactly_the_declared_tables():
+    for page, text in member_tables.pages().items():
+        assert text == (FOLDER / page).read_text(), "run `make reference`"
+        assert text.count("| member | value |") == text.count("<!-- Generated"), f"{page} has an undeclared table"

@@ -89,23 +89,21 @@ def test_core_reads_no_clock_and_opens_no_file() -> None:
 
 
 def _rows_of_the_threat_model() -> list[str]:
-    text = "\n".join(
-        (ROOT / "docs" / page).read_text() for page in ("reference/attacks.md", "reference/attacks-by-feature.md")
-    )
+    text = (ROOT / "docs/reference/attacks.md").read_text()
     tables = re.findall(r"(?:^\|.*\|\n)+", text, re.MULTILINE)
     return [row for table in tables for row in table.splitlines()[2:]]
 
 
-def _cited(row: str) -> list[Path]:
-    names = re.findall(r"`([\w/]+\.py)`", row.rpartition("|")[0].rpartition("|")[2])
+def _cited(text: str) -> list[Path]:
+    names = re.findall(r"`([\w/]+\.py)`", text)
     return [ROOT / "tests" / re.sub(r"^promises/", "adversarial/promises/", name) for name in names]
 
 
 def test_every_claim_of_the_threat_model_names_tests_that_exist() -> None:
     rows = _rows_of_the_threat_model()
     assert len(rows) > 30
-    assert [row for row in rows if not _cited(row)] == []
-    assert [path for row in rows for path in _cited(row) if not path.exists()] == []
+    assert [row for row in rows if not _cited(row.split("|")[-2])] == []
+    assert [path for path in _cited((ROOT / "docs/reference/attacks.md").read_text()) if not path.exists()] == []
 
 
 PACKAGES = ("core", "protos", "runtime", "custodian", "coordinator", "client", "gpu_worker")

@@ -10,6 +10,7 @@ from keyquorum_core.changes.transfers import Step, Transfer, retired, transferre
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
+from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.owners.vouching import Vouching
 from keyquorum_custodian.decide.views import Sources
@@ -61,3 +62,14 @@ def test_operators_cannot_take_a_name_from_an_heir_that_only_a_lost_log_has(tmp_
         refused(Reason.UNKNOWN_OWNER, Vouching(control, None, None).require_no_third, order).message
         == "hospital has another identity"
     )
+
+
+def test_a_kept_step_gives_the_heir_nothing_of_an_earlier_identity(tmp_path, keys):
+    owners, present = owners_in(tmp_path, bob=keys.bob), transfer_marks(keys.second, "bob", keys.bob)
+    step = {retired(keys.first.fingerprint): present[retired(keys.second.fingerprint)]}
+
+    def inherits(names):
+        names.require_owner("hospital", keys.first, NOTHING)
+
+    Control(owners, ledger(present | step, {})).require(inherits)
+    refused(Reason.LEDGER_UNWITNESSED, Control(owners, ledger(present, step)).require, inherits)

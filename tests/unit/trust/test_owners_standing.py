@@ -47,6 +47,12 @@ def test_a_workload_whose_token_has_other_claims_gets_no_key(own):
     assert error.message == "the token's claim sub does not fit the delegation to ci"
 
 
+def test_a_delegate_that_the_owner_has_not_listed_gets_no_key(own):
+    own.delegate(own.ci(DECRYPT, ENCRYPT))
+    error = own.refuses(own.asks(own.alice), "DELEGATION", "delegate")
+    assert error.message == "hospital has no delegation to alice, or has ended it"
+
+
 def test_a_worker_is_not_suspected_if_its_own_evidence_arrives_out_of_order(scene):
     committee, envelope = scene.committee, gate.signed(scene.committee)
     committee.clock.now += 60

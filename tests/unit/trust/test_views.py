@@ -78,6 +78,10 @@ def test_a_check_cannot_read_a_document_that_it_has_not_named():
         sources(decided=0).views(EXPORT).require(lambda view: view.document(SANCTIONS))
 
 
+def test_a_required_document_that_never_came_is_refused():
+    refused(Reason.NOT_FOUND, sources(decided=0).views(EXPORT).versions, EXPORT)
+
+
 def test_an_heirs_limit_from_a_lost_log_does_not_end_the_givers():
     heir, giver = (Identity.generate().public for _ in range(2))
     tags = [cipher_topic(each, "alice", "key-1", "cards").tag for each in (heir, giver)]

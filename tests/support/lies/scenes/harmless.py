@@ -9,7 +9,7 @@ from tests.support.lies.scenes.common import Harmless, Way, fetch, first_line, j
 from tests.support.lies.scenes.data_sets import as_other, granted, make_room, push, requested
 from tests.support.lies.scenes.files import under_a_data_key
 from tests.support.lies.scenes.jobs import queued, run_job
-from tests.support.lies.scenes.services import served_once
+from tests.support.lies.scenes.services import served_once, served_with_a_port
 from tests.support.lies.stage import CommandFailedError, Person
 
 _PAGES = ("menu", "cluster", "keys", "data", "services", "ceremonies", "drills", "jobs", "grants", "approvals")
@@ -135,6 +135,13 @@ HARMLESS = [
             "services": lambda me: me.client.services(),
             "service_scale": lambda me: me.client.service_scale(me.name, 2),
             **_commands("service list", "service scale {name} 2"),
+        },
+    ),
+    Harmless(
+        prepare=served_with_a_port,
+        ways={
+            "service_export": lambda me: me.client.service_export(me.name),
+            **_commands("service export {name} --out {out}"),
         },
     ),
     Harmless(

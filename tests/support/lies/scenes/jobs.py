@@ -78,12 +78,22 @@ def _confirmed(way: Way) -> Way:
     return without_warning
 
 
+def _failing_block(me: Person) -> None:
+    try:
+        with me.client.cancel_on_error(me.facts.id):
+            raise InterruptedError
+    except InterruptedError as error:
+        if "was cancelled" not in "".join(getattr(error, "__notes__", ())):
+            raise CommandFailedError("it claims no cancellation") from None
+
+
 JOBS = [
     Changing(
         prepare=queued,
         done=lambda me: bool(me.stage.newest(cancelled_job(me.identity, me.facts.id))),
         ways={
             "cancel": _confirmed(lambda me: me.client.cancel(me.facts.id)),
+            "cancel_on_error": _confirmed(_failing_block),
             "job cancel": _confirmed(printed("job cancel {id}")),
         },
     ),

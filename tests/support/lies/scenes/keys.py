@@ -161,6 +161,11 @@ def _age_file(me: Person) -> None:
     me.facts.stanza = Stanza.of(me.facts.file_key, to, SealingKey.open(to.sealing_key))
 
 
+def _executors_epoch(me: Person) -> int:
+    with me.client.executor(key=me.name, regions=[IDLE], **RESEARCH) as executor:
+        return me.client.job(executor.jobs[0]).epoch
+
+
 def _gateways_epoch(me: Person) -> int:
     me.facts.config = me.path()
     token = add_caller(me.facts.config, "app", [me.name], ["encrypt"], None, RESEARCH)
@@ -238,6 +243,7 @@ KEYS = [
             "encrypt": lambda me: me.client.encrypt(me.name, me.facts.plain, me.path(), **RESEARCH).header.epoch,
             "rewrap": lambda me: me.client.rewrap(_copy(me)).header.epoch,
             "submit": lambda me: me.client.submit(me.facts.job, key=me.name, regions=[IDLE]).job.epoch,
+            "executor": _executors_epoch,
             "submit_array": lambda me: (
                 me.client.submit_array(me.facts.job, range(1), key=me.name, regions=[IDLE])[0].job.epoch
             ),

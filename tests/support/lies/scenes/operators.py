@@ -23,7 +23,8 @@ from keyquorum_local.layout import CLUSTER, program
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support import forked
 from tests.support.cluster import KEY, Running, eventually, make_quick_to_open, operator_of
-from tests.support.lies.scenes.common import Changing, Resolving, Way, command, new_key
+from tests.support.fakes.fake_issuer import Issuer
+from tests.support.lies.scenes.common import Changing, Harmless, Resolving, Way, command, new_key
 from tests.support.lies.stage import CUSTODIANS, CommandFailedError, Person, Setting
 
 _ON_THE_BOARD = {"own": False, "setting": Setting.BOARD}
@@ -200,7 +201,29 @@ def _appointed(me: Person) -> None:
     (me.facts.folder / "collateral.toml").write_text(settings)
 
 
+def _issuer_with_fetcher(me: Person) -> None:
+    """The operator is the fetcher too, and reads the keys from a file."""
+    last, now = me.stage.newest(Topic("issuers")), int(time.time())
+    version = 1 + (peek_bulletin(last).version if last else 0)
+    fetcher = operator_of(Running(me.stage.layout, me.stage.cluster)).public.fingerprint
+    body = {"ci": {"url": "https://issuer.example", "fetcher": fetcher}}
+    place = {"cluster_id": me.client.profile.roster.cluster_id, "replaces": _digest(me, Topic("issuers"))}
+    envelope = _signed(me, Bulletin(CLUSTER, "issuers", version, now - 5, now + 86400, body, **place))
+
+    async def enter() -> str:
+        return (await me.client._async._session.changes("operator").enter(envelope)).outcome
+
+    eventually(lambda: me.client._run(enter()) == "in force", "the issuers")
+    me.facts.keys = me.path()
+    me.facts.keys.write_text(json.dumps({"keys": [Issuer().jwk()]}))
+
+
 MEMBERS = [
+    Harmless(
+        prepare=_issuer_with_fetcher,
+        ways={"collateral issuer": command("collateral issuer ci --url https://issuer.example --keys {keys}")},
+        **_ON_THE_BOARD,
+    ),
     Changing(
         prepare=_admitted,
         done=_has_joined,

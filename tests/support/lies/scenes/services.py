@@ -85,6 +85,11 @@ def served_once(me: Person) -> None:
     me.facts.id = me.client.service_create(me.facts.service, key=KEY, until="1h").id
 
 
+def served_with_a_port(me: Person) -> None:
+    me.facts.service = describe(me.path(), me.name, 'entrypoint = "serve"\nport = 8000')
+    _serve(me)
+
+
 BY_ID = Changing(
     prepare=served_once, done=_has_ended, ways={"service_revoke ID": lambda me: me.client.service_revoke(me.facts.id)}
 )

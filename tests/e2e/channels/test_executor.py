@@ -1,0 +1,261 @@
+"""Executors on a real cluster."""
+
+import asyncio
+import concurrent.futures
+import functools
+import importlib
+import itertools
+import logging
+import math
+import os
+import subprocess
+import sys
+import time
+
+import numpy as np
+import pytest
+
+import keyquorum
+from keyquorum.calls import executor as executor_module
+from keyquorum.jobs import wait_reasons
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from tests.support.cluster import eventually, files_in
+from tests.support.software import write
+
+pytestmark = pytest.mark.slow
+
+KEY = "executors"
+OPTIONS = {"key": KEY, "classification": "research", "regions": "eu", "memory_mib": 512}
+LEASE_SECONDS = 8
+FACTOR = 2
+total = None
+
+
+def begin(start):
+    global total
+    total = start
+
+
+def add(number):
+    global total
+    total += number
+    return total
+
+
+def scaled(number):
+    return FACTOR * number
+
+
+def fail(error):
+    raise error
+
+
+class OwnError(KeyError):
+    pass
+
+
+@pytest.fixture(scope="module")
+def client(running):
+    with running.connect() as client:
+        client.key_create(KEY, policy=keyquorum.KeyPolicy(lease_seconds=LEASE_SECONDS, reattest_seconds=2))
+        yield client
+
+
+@pytest.fixture(scope="class")
+def warm(client):
+    with client.executor(initializer=begin, initargs=(100,), **OPTIONS) as executor:
+        yield executor
+
+
+@pytest.mark.quick
+def test_calls_run_in_order_in_one_job_and_share_its_memory(client, running):
+    with client.executor(initializer=begin, initargs=(100,), **OPTIONS) as executor:
+        assert isinstance(executor, concurrent.futures.Executor)
+        assert list(executor.map(add, [1, 2, 3], timeout=120)) == [101, 103, 106]
+        assert executor.submit(str.upper, "a planted mark").result() == "A PLANTED MARK"
+        (job,) = executor.jobs
+    assert total is None
+    assert client.wait(job, timeout=60) == "completed"
+    assert client.job(job).name == "executor"
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        executor.submit(add, 1)
+    assert not [path for path, data in files_in(running.layout.root) if b"a planted mark" in data.lower()]
+
+
+class TestOneWarmJob:
+    def test_a_global_variable_is_sent_again_only_when_it_is_assigned(self, warm, monkeypatch):
+        before = warm.submit(add, 0).result(120)
+        assert warm.submit(scaled, 3).result() == 6
+        monkeypatch.setitem(globals(), "FACTOR", 5)
+        assert warm.submit(scaled, 3).result() == 15
+        assert warm.submit(add, 1).result() == before + 1
+
+    def test_any_callable_runs_and_arrays_travel_both_ways(self, warm):
+        async def later():
+            return "awaited"
+
+        array = np.arange(1 << 20, dtype=np.float64)
+        future = warm.submit(np.negative, array)
+        array[:] = 0  # the call has a copy
+        assert np.array_equal(future.result(120), -np.arange(1 << 20))
+        assert warm.submit(functools.partial(math.pow, 2), 10).result() == 1024
+        assert warm.submit(np.linalg.norm, [3, 4]).result() == 5
+        assert warm.submit(later).result() == "awaited"
+        assert list(warm.map(abs, range(0, -3000, -1))) == list(range(3000))
+
+    def test_an_exception_comes_back_as_a_built_in_class_and_the_job_goes_on(self, warm):
+        with pytest.raises(ZeroDivisionError) as caught:
+            warm.submit(divmod, 1, 0).result(120)
+        assert "On the worker" in caught.value.__notes__[0]
+        with pytest.raises(KeyError, match=r"OwnError: 'mine'"):
+            warm.submit(fail, OwnError("mine")).result()
+        with pytest.raises(RuntimeError, match="was ended"):
+            warm.submit(sys.exit, 3).result()
+        with pytest.raises(RefusedError, match="can run code"):
+            warm.submit(OwnError).result()
+        with pytest.raises(MalformedError, match="cannot be sent"):
+            warm.submit(id, warm)
+        assert warm.submit(abs, -1).result() == 1
+
+    def test_a_call_outlasts_the_first_lease(self, warm):
+        jobs = warm.jobs
+        assert warm.submit(time.sleep, LEASE_SECONDS + 1).result(120) is None
+        assert warm.jobs == jobs
+
+    def test_a_call_beyond_the_limit_is_refused_at_home(self, warm, monkeypatch):
+        monkeypatch.setattr(executor_module.serving, "MAX_BYTES", 10_000)
+        with pytest.raises(MalformedError) as caught:
+            warm.submit(len, bytes(10_001))
+        assert caught.value.reason is Reason.TOO_LARGE
+        assert warm.submit(len, bytes(5000)).result(120) == 5000
+
+    def test_a_full_queue_makes_submit_wait(self, warm, monkeypatch):
+        monkeypatch.setattr(executor_module, "_MAX_CALLS", 2)
+        first = warm.submit(time.sleep, 0.5)
+        warm.submit(abs, 1)
+        assert warm.submit(abs, 1) is not None
+        assert first.done()
+
+
+def test_an_idle_job_ends_and_the_next_call_gets_a_new_one(client):
+    with client.executor(initializer=begin, initargs=(0,), idle=1, **OPTIONS) as executor:
+        (first,) = executor.jobs
+        assert executor.submit(add, 1).result(120) == 1
+        assert client.wait(first, timeout=60) == "completed"
+        assert executor.jobs == ()
+        assert executor.submit(add, 1).result(120) == 1
+
+
+def test_a_crash_fails_its_call_once_and_later_calls_get_a_new_job(client):
+    with client.executor(**OPTIONS) as executor:
+        (first,) = executor.jobs
+        with pytest.raises(UnavailableError, match=f"job {first} ended before this call was answered"):
+            executor.submit(os._exit, 3).result(120)
+        assert executor.submit(abs, -1).result(120) == 1
+        assert first not in executor.jobs
+
+
+def test_a_call_runs_again_only_as_often_as_the_caller_allows(client):
+    before = {job.id for job in client.jobs()}
+    with client.executor(retries=1, **OPTIONS) as executor:
+        assert isinstance(executor.submit(os._exit, 3).exception(120), UnavailableError)
+    assert len({job.id for job in client.jobs()} - before) == 2, "each run of the call ends one job"
+
+
+def test_a_failed_initializer_fails_the_waiting_calls(client):
+    with client.executor(initializer=fail, initargs=(ValueError("no model"),), **OPTIONS) as executor:
+        (job,) = executor.jobs
+        with pytest.raises(ValueError, match="no model") as caught:
+            executor.submit(abs, 1).result(120)
+    assert "initializer" in caught.value.__notes__[-1]
+    assert client.wait(job, timeout=60) == "cancelled"
+
+
+def test_calls_wait_for_a_job_that_is_on_its_way_although_another_could_not_start(client, monkeypatch, tmp_path):
+    submit, turns = executor_module.JobExecutor._submit_job, itertools.count()
+
+    async def refusing_the_second(self):
+        if next(turns) == 1:
+            await self._pool.has_waiting.wait()
+            raise UnavailableError(Reason.QUOTA, "too many jobs")
+        return await submit(self)
+
+    monkeypatch.setattr(executor_module.JobExecutor, "_submit_job", refusing_the_second)
+    write(
+        tmp_path, {"shipped/__init__.py": "from shipped.inner import twice", "shipped/inner.py": "twice = (2).__mul__"}
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    shipped = importlib.import_module("shipped")
+    with client.executor(2, modules=[shipped], **OPTIONS) as executor:
+        assert executor.submit(lambda: shipped.twice(4)).result(120) == 8
+
+
+def test_calls_fail_if_no_job_can_start_however_they_take_turns(client, monkeypatch):
+    async def failing_slowly(self, job):
+        async with only_worker:
+            await asyncio.sleep(0.05)
+        return ValueError("no model")
+
+    only_worker = asyncio.Lock()
+    monkeypatch.setattr(executor_module, "_AFTER_FAILURE_SECONDS", 0.01)
+    monkeypatch.setattr(executor_module.JobExecutor, "_use", failing_slowly)
+    with client.executor(2, **OPTIONS) as executor:
+        assert str(executor.submit(abs, 1).exception(60)) == "no model"
+        client.cancel(*executor.jobs)
+
+
+def test_a_callback_that_uses_the_client_gets_an_error(client):
+    async def callback():
+        client.keys()
+
+    with pytest.raises(keyquorum.StateError, match="a callback cannot wait"):
+        client._run(callback())
+
+
+def test_an_exception_in_the_block_cancels_a_job_that_waits_and_says_why(client, monkeypatch, caplog):
+    monkeypatch.setattr(wait_reasons, "FIRST_SECONDS", 0.1)
+    caplog.set_level(logging.WARNING, "keyquorum")
+    executor = client.executor(gpus=1, **OPTIONS)
+    (job,), future = executor.jobs, executor.submit(abs, 1)
+    eventually(lambda: "GPU" in caplog.text, "the reason is logged")
+    with pytest.raises(TimeoutError), executor:
+        future.result(0)
+    assert future.cancelled()
+    assert client.job(job).state == "cancelled"
+
+
+def test_closing_the_client_ends_its_executor(running, client):
+    with running.connect() as other:
+        executor = other.executor(**OPTIONS)
+        (job,) = executor.jobs
+        executor.submit(abs, 1).result(120)
+        future = executor.submit(time.sleep, 600)
+        eventually(future.running, "the call is under way")
+    with pytest.raises(UnavailableError, match="the executor was stopped"):
+        future.result(0)
+    executor.shutdown()
+    assert client.wait(job, timeout=60) == "cancelled"
+
+
+def test_the_job_ends_when_python_exits(running, client):
+    script = (
+        f"import keyquorum; e = keyquorum.connect().executor(**{OPTIONS}); e.submit(abs, 1).result(); print(*e.jobs)"
+    )
+    environment = {
+        "KEYQUORUM_PROFILE": str(running.layout.profile),
+        "KEYQUORUM_PASSPHRASE": running.layout.owner_passphrase.read_text(),
+    }
+    done = subprocess.run([sys.executable, "-c", script], env=os.environ | environment, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert client.wait(done.stdout.strip(), timeout=60) == "completed"
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [{"max_workers": 0}, {"idle": 0}, {"retries": -1}, {"nodes": 2}, {"colour": "red"}, {"modules": ["helper"]}],
+)
+def test_a_wrong_option_is_refused_before_any_job(client, wrong):
+    with pytest.raises(MalformedError) as caught:
+        client.executor(**OPTIONS, **wrong)
+    assert caught.value.reason is Reason.MALFORMED
+    assert next(iter(wrong)) in str(caught.value)

@@ -1,0 +1,73 @@
+"""Which job of an executor gets a call, and when a call is given out again."""
+
+from concurrent.futures import Future
+
+import pytest
+
+from keyquorum.calls.pool import Call, Pool
+
+
+@pytest.fixture
+def left():
+    return []
+
+
+@pytest.fixture
+def pool(left):
+    return Pool(left.append)
+
+
+def added(pool, count, function="f", retries=0):
+    calls = [Call(Future(), [], 0, function, retries) for _ in range(count)]
+    for call in calls:
+        pool.add(call)
+    pool.dispatch()
+    return calls
+
+
+def test_long_calls_go_to_the_job_that_is_free_first(pool):
+    one, two = pool.open_lane(), pool.open_lane()
+    calls = added(pool, 4)
+    assert (list(one.calls), list(two.calls)) == ([calls[0]], [calls[1]])
+    pool.answered(two, 60.0, "value", None)
+    assert (list(one.calls), list(two.calls)) == ([calls[0]], [calls[2]])
+    assert calls[1].future.result(0) == "value"
+
+
+def test_short_calls_are_sent_ahead_up_to_a_limit(pool):
+    lane = pool.open_lane()
+    added(pool, 2000)
+    pool.answered(lane, 1e-6, None, None)
+    assert len(lane.calls) == 1024
+
+
+def test_a_lost_call_fails_and_a_waiting_one_goes_to_the_next_job(pool, left):
+    lane = pool.open_lane()
+    sent, waiting = added(pool, 2)
+    pool.close_lane(lane, OSError)
+    assert isinstance(sent.future.exception(0), OSError)
+    assert list(pool.open_lane().calls) == [waiting]
+    assert left == [sent]
+
+
+def test_a_lost_call_is_repeated_only_as_often_as_the_caller_asks(pool):
+    (call,) = added(pool, 1, retries=1)
+    pool.close_lane(pool.open_lane(), OSError)
+    assert not call.future.done()
+    pool.close_lane(pool.open_lane(), OSError)
+    assert isinstance(call.future.exception(0), OSError)
+    assert pool.is_empty.is_set()
+
+
+def test_a_call_that_an_idle_job_did_not_run_keeps_its_turn(pool):
+    lane = pool.open_lane()
+    first, _ = added(pool, 2)
+    pool.close_lane(lane, None)
+    assert list(pool.open_lane().calls) == [first]
+
+
+def test_a_cancelled_call_leaves_without_a_job(pool, left):
+    (call,) = added(pool, 1)
+    assert call.future.cancel()
+    pool.dispatch()
+    assert (left, pool.is_empty.is_set(), pool.has_waiting.is_set()) == ([call], True, False)
