@@ -1,7 +1,7 @@
-"""``make bench``: runs the benchmarks, prints a table, and writes JSON to ``bench-results/``.
+"""Runs the benchmarks, prints a table for each, and writes JSON to ``bench-results/``.
 
-Most measurements have a *floor*: the time for the work that no implementation can avoid. A slow result is reported; it
-is not an error.
+Most measurements have a peer, or a *floor*: the time for the work that no implementation can avoid. A slow result is no
+error. A part that fails is one, and the others still run.
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ import argparse
 import json
 import os
 import platform
+import re
 import tempfile
 import time
+import traceback
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -38,45 +40,51 @@ from benchmarks import (
     small_secrets,
     tunnel,
 )
-from benchmarks.peers import limits
+from benchmarks.peers import executor
 from benchmarks.peers import table as peers
-from benchmarks.scale import audit, capacity, changes, gate, growth, ledger, rebuild, status, streaming
+from benchmarks.scale import audit, capacity, changes, fleet, gate, growth, ledger, rebuild, status, streaming
+from tests.support.outside.programs import PATH
 
-PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
+Part = Callable[[Path], dict[str, object]]
+
+PUBLISHED: dict[str, Part] = {
     "peers": peers.measure,
-    "release": release.measure,
-    "key": client.measure_keys,
-    "key-limit": limits.measure_key,
-    "release-limit": limits.measure_release,
-    "tunnel": tunnel.measure,
-    "transfer": client.measure_transfers,
-    "gate": gate.measure,
-    "attestation": lambda scratch: attestation.measure(),
-    "artifact": lambda scratch: artifact_rate.measure(),
-    "data-sets": data_sets.measure,
-    "data-store": data_store.measure,
+    "executor": executor.measure,
+    "gateway": gateway.measure,
+    "job": jobs.measure,
+    "job-start": job_start.measure,
+    "nodes": nodes.measure,
     "streaming": streaming.measure,
     "streaming-s3": partial(streaming.measure, s3=True),
     "streaming-link": streaming.measure_link,
-    "memory": memory.measure,
-    "job": jobs.measure,
-    "empty-job": jobs.measure_empty,
-    "job-start": job_start.measure,
-    "nodes": nodes.measure,
-    "agent": agent.measure,
-    "small-secrets": small_secrets.measure,
-    "gateway": gateway.measure,
-    "ledger": ledger.measure,
+    "data-store": data_store.measure,
+    "ceremonies": ceremonies.measure,
     "changes": changes.measure,
+    "capacity": capacity.measure,
+    "memory": memory.measure,
+    "agent": agent.measure,
+    "growth": growth.measure,
+    "status": status.measure,
+    "rebuild": rebuild.measure,
+    "fleet": fleet.measure,
+}
+"""The parts of ``make bench``, whose figures are in the manual. The others serve to profile one component."""
+
+PARTS: dict[str, Part] = PUBLISHED | {
+    "release": release.measure,
+    "gate": gate.measure,
+    "tunnel": tunnel.measure,
+    "transfer": client.measure_transfers,
+    "attestation": lambda scratch: attestation.measure(),
+    "artifact": lambda scratch: artifact_rate.measure(),
+    "data-sets": data_sets.measure,
+    "empty-job": jobs.measure_empty,
+    "small-secrets": small_secrets.measure,
+    "ledger": ledger.measure,
     "audit": audit.measure,
     "policy": policy.measure,
     "prepare": prepare.measure,
-    "ceremonies": ceremonies.measure,
-    "capacity": capacity.measure,
-    "growth": growth.measure,
     "first-status": growth.measure_first_status,
-    "status": status.measure,
-    "rebuild": rebuild.measure,
 }
 
 
@@ -89,12 +97,30 @@ def flatten(value: object, prefix: str = "") -> list[tuple[str, str]]:
     return [(prefix, f"{value:.3f}" if isinstance(value, float) else str(value))]
 
 
+def _machine() -> dict[str, object]:
+    models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    processor = models[0] if models else platform.machine()
+    return {"python": platform.python_version(), "cores": len(os.sched_getaffinity(0)), "processor": processor}
+
+
+def _with_options(name: str, arguments: argparse.Namespace) -> Part:
+    options = {
+        "growth": {"scale": arguments.scale},
+        "streaming": {"gib": arguments.gib},
+        "streaming-s3": {"gib": arguments.gib},
+        "streaming-link": {"gib": arguments.gib, "gbit": arguments.gbit},
+        "fleet": {"workers": arguments.workers},
+    }
+    return partial(PARTS[name], **options.get(name, {}))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; default: all")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; default: up to fleet")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the amounts of the part growth, up to 10")
     parser.add_argument("--gib", type=float, default=2, help="the size of the data set in the parts streaming*")
     parser.add_argument("--gbit", type=float, default=5, help="the link's Gbit/s in the part streaming-link")
+    parser.add_argument("--workers", type=int, default=1000, help="the number of workers in the part fleet")
     parser.add_argument("--out", type=Path, default=Path("bench-results"), help="folder for the JSON")
     arguments = parser.parse_args()
     unknown = sorted(set(arguments.parts) - set(PARTS))
@@ -102,26 +128,29 @@ def main() -> None:
         parser.error(f"unknown part {', '.join(unknown)}; there are {', '.join(PARTS)}")
     console = Console(highlight=False)
     progress = Console(stderr=True, highlight=False)
-    machine = {"python": platform.python_version(), "cores": os.cpu_count(), "machine": platform.machine()}
-    found: dict[str, object] = {"measured_at": int(time.time()), "machine": machine}
-    for name in arguments.parts or PARTS:
+    os.environ["PATH"] = PATH  # with the peers' programs
+    found: dict[str, object] = {"measured_at": int(time.time()), "machine": _machine()}
+    arguments.out.mkdir(parents=True, exist_ok=True)
+    path = arguments.out / time.strftime("%Y%m%d-%H%M%S.json", time.gmtime())
+    failed = []
+    for name in arguments.parts or PUBLISHED:
         started = time.monotonic()
         progress.print(f"[dim]measuring {name} …[/]")
-        with tempfile.TemporaryDirectory(prefix="keyquorum-bench-") as scratch:
-            part = partial(growth.measure, scale=arguments.scale) if name == "growth" else PARTS[name]
-            if name.startswith("streaming"):
-                part = partial(streaming.measure, gib=arguments.gib, s3=name == "streaming-s3")
-            if name == "streaming-link":
-                part = partial(streaming.measure_link, gib=arguments.gib, gbit=arguments.gbit)
-            found[name] = part(Path(scratch))
+        try:
+            with tempfile.TemporaryDirectory(prefix="keyquorum-bench-") as scratch:
+                found[name] = _with_options(name, arguments)(Path(scratch))
+        except Exception:
+            traceback.print_exc()
+            failed.append(name)
+            continue
+        path.write_text(json.dumps(found, indent=1) + "\n")
         table = Table(title=f"{name} ({time.monotonic() - started:.0f} s)", show_header=False)
         for row in flatten(found[name]):
             table.add_row(*row)
         console.print(table)
-    arguments.out.mkdir(parents=True, exist_ok=True)
-    path = arguments.out / time.strftime("%Y%m%d-%H%M%S.json", time.gmtime())
-    path.write_text(json.dumps(found, indent=1) + "\n")
     progress.print(f"written to {path}")
+    if failed:
+        raise SystemExit(f"these parts have failed: {', '.join(failed)}")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,5 @@
-"""Measures ceremonies with real processes: rotations, repairs, and how much rotations slow down releases.
+"""Measures ceremonies with real processes: repairs, and how much rotations slow down releases.
 
-- ``rotation``: the time from an operator's order until the certificate is verified. The key has five custodians, and
-  one of them is distant (:mod:`benchmarks.support.distance`). A rotation waits for three round trips to it. The
-  target is these, plus 150 ms for everything else. An empty call in the same turn measures the round trip.
-  ``processor_ms`` is each role's processor time for a rotation.
 - ``releases``: an owner's requests for a key while that key is rotated again and again, and the same requests without
   rotations, in turns.
 - ``repair``: 16 custodians restore one that lost 10 000 seeds, the maximum for a custodian. The floor is the necessary
@@ -23,27 +19,19 @@ from collections.abc import Callable
 from pathlib import Path
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 import keyquorum
-from benchmarks.release import JURISDICTIONS, cpu_seconds, lift_quota, open_parties
-from benchmarks.support.distance import Distance, move_away
+from benchmarks.release import JURISDICTIONS, lift_quota
 from benchmarks.support.floor import percentile
 from keyquorum.aio import AsyncClient, connect
 from keyquorum_core.ceremony.make import commitment
 from keyquorum_core.crypto.hpke import RecipientKey, seal
-from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import Layout, create
-from keyquorum_runtime.tls import connections as tls
+from keyquorum_local.layout import create
 
 KEY = "bench"
 FIVE = tuple((f"c-{i + 1}", JURISDICTIONS[i]) for i in range(5))
-FAR = "c-5"
-ONE_WAY_MS = (0.0, 20.0, 50.0)
-TARGET_ROUND_TRIPS = 3
-TARGET_MS = 150.0
 TARGET_P99 = 2.0
 TARGET_REPAIR_S = 10.0
 
@@ -73,67 +61,6 @@ def _summary(samples: list[float]) -> dict[str, float]:
 
 def _keep(found: list[float], started: float) -> None:
     found.append(time.perf_counter() - started)
-
-
-# -- rotation ----------------------------------------------------------------------------------------------------------
-
-
-async def _round_trip(layout: Layout, custodian: RosterCustodian) -> float:
-    """Returns the time of the fastest of several empty calls to a custodian, in seconds."""
-    parties = open_parties(layout)
-    name = tls.dns_name(parties.roster.cluster, "custodian", custodian.id)
-    roots = [custodian.tls_certificate.encode()]
-    async with tls.open_channel(custodian.address, parties.identity, roots, name) as channel:
-        stub = health_pb2_grpc.HealthStub(channel)
-        found: list[float] = []
-        for _ in range(12):
-            started = time.perf_counter()
-            await stub.Check(health_pb2.HealthCheckRequest())
-            _keep(found, started)
-    return min(found)
-
-
-async def _rotations(client: AsyncClient, layout: Layout, distance: Distance, count: int) -> dict[str, object]:
-    far = open_parties(layout).roster.custodian(FAR)
-    out: dict[str, object] = {}
-    for one_way in ONE_WAY_MS:
-        distance.set(one_way)
-        round_trip = await _round_trip(layout, far)
-        await client.key_rotate(KEY)
-        found: list[float] = []
-        for _ in range(count):
-            started = time.perf_counter()
-            await client.key_rotate(KEY)
-            _keep(found, started)
-            await asyncio.sleep(0.1)
-        limit = TARGET_ROUND_TRIPS * round_trip + TARGET_MS / 1e3
-        beyond = [each - TARGET_ROUND_TRIPS * round_trip for each in found]
-        out[f"{one_way:.0f}_ms_one_way"] = {
-            "round_trip_ms": _ms(round_trip),
-            "p50_ms": _ms(percentile(found, 0.5)),
-            "most_ms": _ms(max(found)),
-            "target_ms": _ms(limit),
-            "beyond_3_round_trips_p50_ms": _ms(percentile(beyond, 0.5)),
-            "within_target": f"{sum(each <= limit for each in found)} of {count}",
-        }
-    distance.set(0.0)
-    return out
-
-
-async def _processor_time(client: AsyncClient, cluster: Cluster, count: int) -> dict[str, float]:
-    """Returns the processor milliseconds of each role for one rotation, with the work that follows its answer."""
-    roles = {"coordinator": [cluster.coordinator.pid], "custodians": [each.pid for each in cluster.custodians.values()]}
-
-    def spent() -> dict[str, float]:
-        own = cpu_seconds(())
-        return {"client": own, **{role: cpu_seconds(pids) - own for role, pids in roles.items()}}
-
-    before = spent()
-    for _ in range(count):
-        await client.key_rotate(KEY)
-        await asyncio.sleep(0.1)
-    out = {role: _ms((seconds - before[role]) / count) for role, seconds in spent().items()}
-    return {**out, "all": round(sum(out.values()), 1)}
 
 
 # -- releases meanwhile ------------------------------------------------------------------------------------------------
@@ -191,28 +118,22 @@ async def _releases_meanwhile(client: AsyncClient, turns: int, count: int) -> di
     }
 
 
-def _small(scratch: Path, *, rotations: int, turns: int, releases: int) -> dict[str, object]:
+def _small(scratch: Path, *, turns: int, releases: int) -> dict[str, object]:
     layout = create(scratch, custodians=FIVE, quorum={"at_least": 3})
     for name, _ in FIVE:
         lift_quota(layout.custodian(name) / "custodian.toml")
+
+    async def run() -> dict[str, object]:
+        async with connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
+            await client.key_create(KEY)
+            return await _releases_meanwhile(client, turns, releases)
+
     cluster = Cluster(layout)
     try:
-        with Distance(*move_away(layout, FAR)) as distance:
-            cluster.start([*cluster.custodians.values(), cluster.coordinator])
-
-            async def run() -> tuple[dict[str, object], dict[str, object]]:
-                async with connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
-                    await client.key_create(KEY)
-                    spent = await _processor_time(client, cluster, rotations)
-                    return (
-                        {"processor_ms": spent, **await _rotations(client, layout, distance, rotations)},
-                        await _releases_meanwhile(client, turns, releases),
-                    )
-
-            rotation, meanwhile = asyncio.run(run())
+        cluster.start([*cluster.custodians.values(), cluster.coordinator])
+        return asyncio.run(run())
     finally:
         cluster.stop()
-    return {"rotation": rotation, "releases": meanwhile}
 
 
 # -- repair ------------------------------------------------------------------------------------------------------------
@@ -281,9 +202,9 @@ def _repair(scratch: Path) -> dict[str, object]:
     }
 
 
-def measure(scratch: Path, *, rotations: int = 15, turns: int = 5, releases: int = 200) -> dict[str, object]:
+def measure(scratch: Path, *, turns: int = 5, releases: int = 200) -> dict[str, object]:
     """Takes about three minutes."""
     return {
-        **_small(scratch / "five", rotations=rotations, turns=turns, releases=releases),
+        "releases": _small(scratch / "five", turns=turns, releases=releases),
         "repair": _repair(scratch / "seventeen"),
     }

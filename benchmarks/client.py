@@ -1,4 +1,4 @@
-"""Measures what a program sees of the client: an owner's key request, and ``submit`` and ``result`` of 1 GiB.
+"""Measures what a program sees of the client: ``submit`` and ``result`` of 1 GiB.
 
 Each figure comes with the processor time of the processes, which changes little on a busy machine.
 """
@@ -7,26 +7,18 @@ from __future__ import annotations
 
 import hashlib
 import os
-import re
 import statistics
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 
 import keyquorum
 from benchmarks.release import lift_quota
-from benchmarks.support.distance import Distance, move_away
-from keyquorum_core.crypto.hpke import RecipientKey, seal
-from keyquorum_core.crypto.signing import Identity, open_envelope, sign
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import REGION, create
-from keyquorum_runtime.listeners.ports import choose_port
 
 KEY = "bench"
-ONE_WAY_MS = 25
 MIB = int(os.environ.get("KEYQUORUM_BENCH_MIB", "1024"))
 _RUNS = 3
 
@@ -52,86 +44,11 @@ def _timed(cluster: Cluster, work: Callable[[], object], count: int) -> dict[str
     return {"ms": 1000 * statistics.median(times), **cpu}
 
 
-def key_floor(identity: Identity, custodians: int) -> None:
-    """The request's signature, its checks, and the sealed answers, one after the other."""
-    recipient = RecipientKey.generate()
-    envelope = sign(identity, "text/plain", recipient.public)
-    for _ in range(custodians + 1):
-        open_envelope(envelope, "text/plain", identity.public, "request")
-    for _ in range(custodians):
-        recipient.open(seal(recipient.public, bytes(256), b"floor"), b"floor")
-
-
 def without_quota(scratch: Path) -> Cluster:
     layout = create(scratch)
     for name, _ in layout.custodians:
         lift_quota(layout.custodian(name) / "custodian.toml")
     return Cluster(layout)
-
-
-def key_beside_floor(scratch: Path, *, turns: int = 5) -> tuple[float, float]:
-    """The median seconds of an owner's key request with its ledger entries, and of its floor, measured in turns."""
-    cluster = without_quota(scratch)
-    layout, floor = cluster.layout, partial(key_floor, Identity.generate(), len(cluster.custodians))
-    medians: list[list[float]] = []
-    with ExitStack() as stack:
-        stack.callback(cluster.stop)
-        cluster.start([*cluster.custodians.values(), cluster.coordinator])
-        client = stack.enter_context(keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()))
-        client.key_create(KEY)
-        request = partial(client.derive_key, "data", "bench", key=KEY, classification="research")
-        for _ in range(turns):
-            ours = _timed(cluster, request, 60)["ms"]
-            time.sleep(0.7)  # cosigning must not slow the floor down
-            medians.append([ours, _timed(cluster, floor, 30)["ms"]])
-    ours, least = (statistics.median(each) / 1e3 for each in zip(*medians, strict=True))
-    return ours, least
-
-
-def measure_keys(scratch: Path) -> dict[str, object]:
-    """The floor is :func:`key_floor`."""
-    cluster = without_quota(scratch)
-    layout, floor = cluster.layout, partial(key_floor, Identity.generate(), len(cluster.custodians))
-    nodes = [*cluster.custodians.values(), cluster.coordinator]
-
-    def requests(count: int, *, create_key: bool = False) -> dict[str, float]:
-        with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
-            if create_key:
-                client.key_create(KEY)
-
-            def request() -> None:
-                client.derive_key("data", "bench", key=KEY, classification="research")
-
-            _timed(cluster, request, 5)
-            return _timed(cluster, request, count)
-
-    with ExitStack() as stack:
-        stack.callback(cluster.stop)
-        cluster.start(nodes)
-        near, least = requests(200, create_key=True), _timed(cluster, floor, 50)["ms"]
-
-        profile, port = layout.profile.read_text(), choose_port()
-        address = re.findall(r'coordinator = "(.*)"', profile)[0]
-        with Distance(port, int(address.rpartition(":")[2])) as relay:
-            relay.set(ONE_WAY_MS)
-            layout.profile.write_text(profile.replace(address, f"127.0.0.1:{port}"))
-            far_owner = requests(50)["ms"]
-            layout.profile.write_text(profile)
-
-        cluster.stop()
-        for name in cluster.custodians:
-            stack.enter_context(Distance(*move_away(layout, name))).set(ONE_WAY_MS)
-        cluster.start(nodes)
-        far_custodians = requests(50)["ms"]
-    return {
-        "request": {**near, "floor_ms": least, "ratio": near["ms"] / least, "target": "at most 25 ms"},
-        "beyond_one_round_trip": {
-            "round_trip_ms": 2 * ONE_WAY_MS,
-            "far_owner_ms": far_owner - 2 * ONE_WAY_MS,
-            "far_custodians_ms": far_custodians - 2 * ONE_WAY_MS,
-            "target": "at most 20 ms",
-        },
-    }
 
 
 def measure_transfers(scratch: Path) -> dict[str, object]:

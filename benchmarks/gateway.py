@@ -13,19 +13,22 @@ import os
 import shutil
 import subprocess
 import time
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
 from urllib.parse import urlsplit
 
+from benchmarks.release import lift_quota
 from keyquorum.gateway.http import MAX_BODY, MAX_CONNECTIONS
-from keyquorum_local.layout import create
+from keyquorum_local.layout import Layout, create
 from tests.support.outside.programs import PATH
 from tests.support.outside.vault import limited_token, real_vault
 from tests.support.processes.gateway import Gateway, allow, b64, key_service
 
 CALLERS = 16
+MANY_CALLERS = 128
 BATCH = 1000
 PLAINTEXT = {"plaintext": b64(os.urandom(32))}
 
@@ -57,42 +60,51 @@ class Call:
             writer.close()
         return times
 
-    async def rate(self, callers: int, seconds: float) -> float:
-        began = time.perf_counter()
-        times = await asyncio.gather(*(self.repeat(seconds) for _ in range(callers)))
-        return sum(map(len, times)) / (time.perf_counter() - began)
-
     async def data(self) -> Any:
         await self.repeat(0)
         return json.loads(self.answer)["data"]
 
 
-async def _compare(operation: str, vault: tuple[str, str], gateway: tuple[str, str], rounds: int) -> dict[str, float]:
-    async def call(server: tuple[str, str], key: str, count: int = 0) -> Call:
-        body: object = {"batch_input": [PLAINTEXT] * count} if count else PLAINTEXT
-        made = await Call(*server, f"encrypt/{key}", body).data()
-        if operation == "decrypt":
-            items = [{"ciphertext": each["ciphertext"]} for each in made.get("batch_results", [made])]
-            body = {"batch_input": items} if count else items[0]
-        return Call(*server, f"{operation}/{key}", body)
+async def _rate(calls: Sequence[Call], seconds: float) -> float:
+    """Each call is one caller's."""
+    began = time.perf_counter()
+    times = await asyncio.gather(*(each.repeat(seconds) for each in calls))
+    return sum(map(len, times)) / (time.perf_counter() - began)
 
-    single = {
-        "vault": await call(vault, "app"),
-        "reuse": await call(gateway, "reused"),
-        "quorum": await call(gateway, "app"),
-    }
-    batch = await call(gateway, "app", BATCH)
-    samples: dict[str, list[float]] = {}
+
+async def _compare(operation: str, vault: tuple[str, str], gateway: tuple[str, str], rounds: int) -> dict[str, float]:
+    async def items(server: tuple[str, str], key: str, count: int) -> list[object]:
+        """Each ciphertext is another one, so without ``reuse`` it has its own slot."""
+        if operation == "encrypt":
+            return [PLAINTEXT] * count
+        if count == BATCH:
+            made = (await Call(*server, f"encrypt/{key}", {"batch_input": [PLAINTEXT] * count}).data())["batch_results"]
+        else:  # Vault answers a batch in chunks, which a call cannot read
+            made = await asyncio.gather(*(Call(*server, f"encrypt/{key}", PLAINTEXT).data() for _ in range(count)))
+        return [{"ciphertext": each["ciphertext"]} for each in made]
+
+    callers = {}
+    for name, server, key in (("vault", vault, "app"), ("reuse", gateway, "reused"), ("quorum", gateway, "app")):
+        callers[name] = [Call(*server, f"{operation}/{key}", each) for each in await items(server, key, MANY_CALLERS)]
+    batch = Call(*gateway, f"{operation}/app", {"batch_input": await items(gateway, "app", BATCH)})
+    samples: dict[str, list[float]] = defaultdict(list)
     for _ in range(rounds):
-        for name, each in single.items():
-            samples.setdefault(f"{name}_median_ms", []).append(1000 * median(await each.repeat(0.5)))
-            samples.setdefault(f"{name}_per_second", []).append(await each.rate(CALLERS, 1))
-        samples.setdefault("batch_keys_per_second", []).append(BATCH * await batch.rate(1, 1))
-    found = {name: median(values) for name, values in samples.items()}
-    return found | {
-        "latency_ratio": found["reuse_median_ms"] / found["vault_median_ms"],
-        "rate_ratio": found["reuse_per_second"] / found["vault_per_second"],
-        "batch_ratio": found["batch_keys_per_second"] / found["vault_per_second"],
+        for name, calls in callers.items():
+            samples[f"{name}_median_ms"].append(1000 * median(await calls[0].repeat(0.5)))
+            samples[f"{name}_per_second"].append(await _rate(calls[:CALLERS], 1))
+            if name != "reuse":
+                samples[f"{name}_many_per_second"].append(await _rate(calls, 2))
+        samples["batch_keys_per_second"].append(BATCH * await _rate([batch], 1))
+
+    def ratio(ours: str, vaults: str) -> float:
+        return median(a / b for a, b in zip(samples[ours], samples[vaults], strict=True))
+
+    return {name: median(values) for name, values in samples.items()} | {
+        "latency_ratio": ratio("reuse_median_ms", "vault_median_ms"),
+        "rate_ratio": ratio("reuse_per_second", "vault_per_second"),
+        "quorum_ratio": ratio("quorum_per_second", "vault_per_second"),
+        "quorum_many_ratio": ratio("quorum_many_per_second", "vault_many_per_second"),
+        "batch_ratio": ratio("batch_keys_per_second", "vault_per_second"),
     }
 
 
@@ -121,6 +133,13 @@ def _mib(pid: int, name: str) -> float:
     return int(Path(f"/proc/{pid}/status").read_text().partition(f"{name}:")[2].split()[0]) / 1024
 
 
+def _without_quota(folder: Path) -> Layout:
+    layout = create(folder)
+    for name, _ in layout.custodians:
+        lift_quota(layout.custodian(name) / "custodian.toml")
+    return layout
+
+
 def measure(scratch: Path, rounds: int = 5) -> dict[str, object]:
     if shutil.which("vault", path=PATH) is None:
         return {"skipped": "needs Vault: scripts/interop_programs.sh vault"}
@@ -128,10 +147,10 @@ def measure(scratch: Path, rounds: int = 5) -> dict[str, object]:
     config.write_text('[keys.reused]\nkey = "app"\nclassification = "research"\nreuse = "1h"\n')
     token = allow(config, "bench", "app", "reused")
     found: dict[str, object] = {
-        "target": "latency_ratio at most 1; rate_ratio and batch_ratio at least 1; peak_mib under 150"
+        "target": "latency_ratio at most 1; quorum_ratio at least 0.25; the other ratios at least 1; peak_mib under 150"
     }
     with (
-        key_service(scratch, "app", spawn=subprocess.Popen, make=create) as running,
+        key_service(scratch, "app", spawn=subprocess.Popen, make=_without_quota) as running,
         Gateway(running, config, "--timeout=60s", spawn=subprocess.Popen) as gateway,
         real_vault(scratch, "app") as root,
     ):

@@ -2,9 +2,8 @@
 
 ``start_s`` is the time from the return of ``submit`` to the job's first instruction; it includes the release.
 ``added_s`` is the time from ``submit`` to the result, without the job's own run. ``slowdown`` compares a computation in
-the jail with its floor: the same computation outside. ``minute`` repeats this with a computation of a minute; its
-``whole`` is the time from ``submit`` to the result, divided by the floor. ``array`` compares the time to submit an
-array with that for as many single jobs.
+the jail with its floor: the same computation outside. ``array`` compares the time to submit an array with that for as
+many single jobs.
 """
 
 from __future__ import annotations
@@ -24,11 +23,10 @@ from tests.support.software import docker_archive, tar, wheel, write
 ROUNDS = 3
 FILES = 50_000
 LOOPS = 400_000
-MINUTE = 60
 ARRAY = 10
 OPTIONS: dict[str, Any] = {"key": "bench", "classification": "research", "regions": [REGION]}
 SCRIPT = "echo $EPOCHREALTIME; for ((i = 0; i < $0; i++)); do :; done; echo $EPOCHREALTIME"
-COMMAND = ["/bin/bash", "-c", SCRIPT]
+COMMAND = ["/bin/bash", "-c", SCRIPT, str(LOOPS)]
 
 
 def _times(output: bytes) -> tuple[float, float]:
@@ -37,19 +35,15 @@ def _times(output: bytes) -> tuple[float, float]:
     return began, ended - began
 
 
-def _outside(loops: int) -> float:
-    return _times(subprocess.check_output([*COMMAND, str(loops)], env={}))[1]
-
-
-def _round(client: keyquorum.Client, folder: Path, loops: int = LOOPS) -> dict[str, float]:
-    floor = _outside(loops)
+def _round(client: keyquorum.Client, folder: Path) -> dict[str, float]:
+    _, floor = _times(subprocess.check_output(COMMAND, env={}))
     before = time.time()
-    job = client.submit(folder, entrypoint=[*COMMAND, str(loops)], **OPTIONS)
+    job = client.submit(folder, entrypoint=COMMAND, **OPTIONS)
     submitted = time.time()
     with client.result(job.id) as result:
         began, ran = _times(result.log)
     took = time.time() - before
-    return {"start_s": began - submitted, "added_s": took - ran, "slowdown": ran / floor, "whole": took / floor}
+    return {"start_s": began - submitted, "added_s": took - ran, "slowdown": ran / floor}
 
 
 def _array(client: keyquorum.Client, folder: Path) -> dict[str, float]:
@@ -75,7 +69,7 @@ def measure(scratch: Path) -> dict[str, object]:
     write(folders["image"], {"image.tar": docker_archive([layer]), "job.toml": settings + 'image = "image.tar"'})
     write(folders["files"], {f"{number % 100}/{number}": bytes(100) for number in range(FILES)})
     layout = create(scratch / "cluster")
-    out: dict[str, object] = {"software_mb": 50, "target": "start_s under 1.5; whole under 1.02"}
+    out: dict[str, object] = {"software_mb": 50, "target": "start_s under 1.5"}
     with (
         Cluster(layout) as cluster,
         keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client,
@@ -84,10 +78,8 @@ def measure(scratch: Path) -> dict[str, object]:
         for name, folder in folders.items():
             first = _round(client, folder)
             rounds = [first] if name == "files" else [_round(client, folder) for _ in range(ROUNDS)]
-            medians = {key: statistics.median(each[key] for each in rounds) for key in first if key != "whole"}
+            medians = {key: statistics.median(each[key] for each in rounds) for key in first}
             out[name] = {"first_start_s": first["start_s"], **medians}
-        loops = int(LOOPS * MINUTE / _outside(LOOPS))
-        out["minute"] = {name: _round(client, folders[name], loops) for name in ("plain", "image")}
         cluster.worker.stop()
         out["array"] = _array(client, folders["packages"])
     return out

@@ -30,7 +30,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import keyquorum
 from benchmarks.support.floor import Floor, percentile
@@ -58,7 +57,6 @@ JOBS = 64
 JURISDICTIONS = ("CH", "DE", "IS", "JP", "CA")
 COMMITTEES: Mapping[str, tuple[int, int]] = {"2-of-3": (2, 3), "3-of-5": (3, 5), "5-of-9": (5, 9)}
 PAUSE = 0.004
-TARGET_P50 = 1.35
 TARGET_THROUGHPUT = 0.7
 
 
@@ -393,16 +391,10 @@ async def _compare(
             "per_second": round(percentile(rates[name], 0.5), 1),
             "cpu_ms": _ms(percentile(spent[name], 0.5)),
         }
-    out["p50_over_crypto_floor"] = {**over_floors(middles), "target": f"at most {TARGET_P50}"}
+    out["p50_over_crypto_floor"] = over_floors(middles)
     out["throughput_over_crypto_floor"] = {**over_floors(rates), "target": f"at least {TARGET_THROUGHPUT}"}
     out["cpu_over_crypto_floor"] = over_floors(spent)
     return out
-
-
-def beside_floor(scratch: Path) -> tuple[float, float]:
-    """The median seconds of a release of "3 of 5", and of its floor with streams."""
-    found: Any = measure(scratch, rounds=4, seconds=0.1, committees={"3-of-5": COMMITTEES["3-of-5"]})["3-of-5"]
-    return found["release"]["p50_ms"] / 1e3, found["crypto_streams"]["p50_ms"] / 1e3
 
 
 def measure(

@@ -1,4 +1,4 @@
-"""The part ``peers``. Each row is the time of keyquorum divided by that of its peer or floor, so lower is better."""
+"""The part ``peers``. Each row is the time of keyquorum divided by that of its peer, so lower is better."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from benchmarks import client, release
 from benchmarks.peers import tasks
 from tests.support.outside.programs import PATH
 
@@ -22,8 +21,6 @@ TARGETS: Final = {
     "result 1 GiB, to cp and sync": 2.5,
     "submit again, to the first time": 0.1,
     "empty job, to python -c pass": 12,
-    "release, to its floor": 1.35,
-    "key request, to its floor": 2.5,
 }
 
 
@@ -31,17 +28,9 @@ def measure(scratch: Path) -> dict[str, object]:
     """Takes about five minutes, and needs 8 GiB in /dev/shm."""
     if not all(shutil.which(each, path=PATH) for each in ("vault", "age")):
         return {"skipped": "needs Vault and age: scripts/interop_programs.sh vault age"}
-    found = dict(tasks.measure(_folder(scratch, "tasks")))
-    found["release, to its floor"] = release.beside_floor(_folder(scratch, "release"))
-    found["key request, to its floor"] = client.key_beside_floor(_folder(scratch, "key"))
+    found = dict(tasks.measure(scratch))
     return {name: _row(*found[name], target) for name, target in TARGETS.items()}
 
 
-def _folder(scratch: Path, name: str) -> Path:
-    (scratch / name).mkdir()
-    return scratch / name
-
-
-def _row(ours: float, peer: float, target: float) -> str:
-    verdict = "met" if ours / peer <= target else "MISSED"
-    return f"{ours / peer:.2f} ({ours * 1e3:.1f} ms to {peer * 1e3:.1f} ms); target {target} {verdict}"
+def _row(ours: float, peer: float, target: float) -> dict[str, float]:
+    return {"ms": ours * 1e3, "peer_ms": peer * 1e3, "ratio": ours / peer, "target": target}

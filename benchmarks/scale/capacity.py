@@ -5,6 +5,7 @@ the role's processor time. The cluster has "3 of 5", and two coordinators on Pos
 
 - ``key_request``: an owner's key request, one at a time and many at a time.
 - ``renewal``: a worker's release with new evidence, as for the renewal of a lease; alone and many at a time.
+- ``coordinator_to_custodian``: the ratio of their times for many of these at a time. The target is 1.5.
 - ``report``: a busy worker's sign of life.
 - ``two_coordinators``: the same three, half of them at each coordinator.
 - ``idle_workers``: the share of a core that the dispatcher needs while 10 000 workers wait and ask again.
@@ -21,11 +22,14 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 from benchmarks.release import KEY, lift_quota, open_parties
+from benchmarks.support.light_worker import machine_of
 from keyquorum.aio import AsyncClient, connect
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs.dispatching.dispatch import Dispatcher
+from keyquorum_coordinator.jobs.stored.deadlines import Deadlines
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
@@ -42,6 +46,7 @@ from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, create
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import ignored, part
+from tests.support.processes.aging import configure
 from tests.support.processes.two_coordinators import Door, two_coordinators
 
 WORKERS = 10_000
@@ -53,7 +58,7 @@ Call = Callable[[], Awaitable[object]]
 Figures = dict[str, dict[str, float]]
 
 
-def _cpu_seconds(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
     """The processor time of a process and of all that it has started."""
     ticks = 0
     for each in (pid, *descendants(pid)):
@@ -66,7 +71,7 @@ async def _spent(roles: Mapping[str, Sequence[int]], callers: Sequence[Call], ea
     """Runs all callers at the same time, ``each`` times. A role with several processes gets their mean."""
 
     def used() -> dict[str, float]:
-        others = {name: sum(map(_cpu_seconds, pids)) / len(pids) for name, pids in roles.items()}
+        others = {name: sum(map(cpu_seconds, pids)) / len(pids) for name, pids in roles.items()}
         return {"caller": time.process_time(), **others}
 
     async def repeat(call: Call) -> None:
@@ -98,7 +103,8 @@ async def _held_jobs(
             evidence=["sev-snp"],
             entrypoint="python main.py",
         )
-        claimed = await link.unary(link.workers.Claim, pb.ClaimRequest(job_id=job.id, certificate=True))
+        claim = pb.ClaimRequest(job_id=job.id, certificate=True, machine=machine_of(link.config))
+        claimed = await link.unary(link.workers.Claim, claim)
         documents = open_documents(part(claimed, lambda each: each.job), roster, int(time.time()))
         keys = JobKeys.generate(Suite.MLKEM768_X25519)
         for each in links:
@@ -112,6 +118,14 @@ async def _held_jobs(
 
 def _split(calls: Sequence[Call]) -> list[Call]:
     return [*calls[0::4], *calls[3::4]]
+
+
+def _report_pause(worker_timeout: int) -> float:
+    """The seconds between a busy worker's reports, if one coordinator has all of them."""
+    deadlines = Deadlines(cast(Database, None), time.time, worker_timeout)
+    for number in range(WORKERS):
+        deadlines.touch(str(number), str(number))
+    return max(HEARTBEAT_SECONDS, deadlines.report_pause())
 
 
 async def _with_cluster(cluster: Cluster, doors: Sequence[Door], scratch: Path, each: int) -> dict[str, object]:
@@ -147,12 +161,16 @@ async def _with_cluster(cluster: Cluster, doors: Sequence[Door], scratch: Path, 
         "key_request": {"alone": alone, "32_at_a_time": together},
         "two_coordinators": shared,
         "renewal": {"alone": renewal, f"{JOBS}_at_a_time": renewing},
+        "coordinator_to_custodian": round(renewing["coordinator"]["cpu_ms"] / renewing["custodian"]["cpu_ms"], 1),
         "report": report,
         "ten_thousand_workers": {
             "renewals_per_second": round(WORKERS / RENEWAL_SECONDS, 1),
             "custodian_cores_for_renewals": cores(renewal, "custodian", RENEWAL_SECONDS),
             "coordinator_cores_for_renewals": cores(renewal, "coordinator", RENEWAL_SECONDS),
-            "coordinator_cores_for_reports": cores(report, "coordinator", HEARTBEAT_SECONDS),
+            "coordinator_cores_for_reports": {
+                f"worker_timeout_{timeout}": cores(report, "coordinator", _report_pause(timeout))
+                for timeout in (30, 60)
+            },
         },
     }
 
@@ -189,6 +207,7 @@ def measure(scratch: Path, *, each: int = 15) -> dict[str, object]:
     (scratch / "job" / "main.py").write_text("pass")
     for name, _ in layout.custodians:
         lift_quota(layout.custodian(name) / "custodian.toml")
+    configure(layout.coordinator / "coordinator.toml", worker_timeout=3600)  # its jobs report only in their turn
     cluster = Cluster(layout)
     with two_coordinators(cluster, scratch) as doors:
         found = asyncio.run(_with_cluster(cluster, doors, scratch, each))

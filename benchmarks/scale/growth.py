@@ -8,6 +8,7 @@ after years; filling them takes about an hour, and 16 GiB.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import os
@@ -22,6 +23,7 @@ import keyquorum.aio as aio
 from benchmarks.release import cpu_seconds, lift_quota
 from benchmarks.support.growth_fill import Amounts, fill
 from keyquorum_core.crypto.keywrap import load_keys
+from keyquorum_core.errors import UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import CLUSTER, Layout, create, program
@@ -58,16 +60,17 @@ async def _p50(call: Callable[[int], Awaitable[object]], count: int) -> float:
 
 
 async def until_read(layout: Layout) -> None:
-    """Waits until all custodians have read the filled ledger, and know that it is decided."""
+    """Waits until the coordinator and all custodians have read the filled ledger, and know that it is decided."""
     async with aio.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
         changes = client._session.changes()
         async with asyncio.timeout(3600):
             while changes is not None:
-                size, stated = (await client.status()).ledger.size, (await changes.ask()).statements.valid
-                if len(stated) == len(client.profile.quorum.ids) and all(
-                    each.decided_size >= size for each in stated.values()
-                ):
-                    return
+                with contextlib.suppress(UnavailableError):  # the coordinator refuses while it reads
+                    size, stated = (await client.status()).ledger.size, (await changes.ask()).statements.valid
+                    if len(stated) == len(client.profile.quorum.ids) and all(
+                        each.decided_size >= size for each in stated.values()
+                    ):
+                        return
                 await asyncio.sleep(2)
 
 

@@ -29,8 +29,8 @@ _VERIFY = Ed25519PrivateKey.from_private_bytes(SIGNING_SEED).public_key()
 class Floor:
     """Runs ``count`` server processes of one kind, with channels to them. It is an async context manager."""
 
-    def __init__(self, kind: str, count: int, scratch: Path, module: str = "benchmarks.support.floor_server") -> None:
-        self.kind, self.count, self._scratch, self._module = kind, count, scratch, module
+    def __init__(self, kind: str, count: int, scratch: Path) -> None:
+        self.kind, self.count, self._scratch = kind, count, scratch
         self.channels: list[grpc.aio.Channel] = []
         self.recipient = RecipientKey.generate()
         self._stack = AsyncExitStack()
@@ -49,7 +49,7 @@ class Floor:
             ("client.pem", client.certificate),
         ):
             (self._scratch / name).write_bytes(data)
-        command = [sys.executable, "-m", self._module, self.kind, str(self._scratch)]
+        command = [sys.executable, "-m", "benchmarks.support.floor_server", self.kind, str(self._scratch)]
         self._processes = [
             subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: ASYNC220
             for _ in range(self.count)

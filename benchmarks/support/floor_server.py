@@ -127,11 +127,6 @@ async def serve(kind: str, directory: Path) -> None:
         "Unary": grpc.unary_unary_rpc_method_handler(unary),
         "Stream": grpc.stream_stream_rpc_method_handler(stream),
     }
-    await listen(directory, handlers)
-
-
-async def listen(directory: Path, handlers: dict[str, grpc.RpcMethodHandler[Any, Any]]) -> None:
-    """Prints the port, and serves until SIGTERM."""
     ending = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ending.set)
     server = grpc.aio.server(options=tls.server_options())
