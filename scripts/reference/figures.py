@@ -1,0 +1,321 @@
+"""Writes the manual's tables of measurements, from the one run of ``make bench`` in ``benchmarks/results.json``."""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from scripts.reference.markdown import ROOT, table, with_table
+
+Row = Sequence[str]
+_SOURCE = "scripts/reference/figures.py"
+
+
+@dataclass(frozen=True)
+class Target:
+    bound: float
+    is_lowest: bool = False
+
+    def cells(self, measured: float, unit: str) -> Row:
+        """The figure, in bold if it misses the target, and the target."""
+        is_met = measured >= self.bound if self.is_lowest else measured <= self.bound
+        shown = _amount(measured, unit)
+        bound = f"{'at least' if self.is_lowest else 'at most'} {self.bound:,g} {unit}"
+        return shown if is_met else f"**{shown}**", bound
+
+
+def _at_least(bound: float) -> Target:
+    return Target(bound, is_lowest=True)
+
+
+@cache
+def _results() -> Any:
+    return json.loads((ROOT / "benchmarks/results.json").read_text("utf-8"))
+
+
+def _get(path: str) -> Any:
+    """The value at ``part/name/…``."""
+    value = _results()
+    for name in path.split("/"):
+        value = value[name]
+    return value
+
+
+def _amount(value: float, unit: str = "") -> str:
+    """Two significant digits, or three from 100 on."""
+    if unit == "ms" and value >= 1000:
+        return _amount(value / 1000, "s")
+    decimals = (1 if abs(value) < 100 else 2) - math.floor(math.log10(abs(value) or 10))
+    return f"{round(value, decimals):,.{max(decimals, 0)}f} {unit}".strip()
+
+
+def _figure(path: str, unit: str = "") -> str:
+    return _amount(_get(path), unit)
+
+
+def _row(what: str, value: float, unit: str = "", target: Target | None = None) -> Row:
+    return what, *(target.cells(value, unit) if target else (_amount(value, unit), ""))
+
+
+def _measured(*rows: Row) -> str:
+    return table(("", "measured", "target"), rows)
+
+
+def _beside(peer: str, rows: dict[str, str]) -> str:
+    def cells(what: str, path: str) -> Row:
+        ratio = Target(_get(f"{path}/target")).cells(_get(f"{path}/ratio"), "")
+        return what, _figure(f"{path}/ms", "ms"), _figure(f"{path}/peer_ms", "ms"), *ratio
+
+    return table(("", "keyquorum", peer, "ratio", "target"), [cells(what, path) for what, path in rows.items()])
+
+
+def _run() -> str:
+    machine = _get("machine")
+    day = time.strftime("%Y-%m-%d", time.gmtime(_get("measured_at")))
+    row = day, machine["processor"], str(machine["cores"]), machine["python"]
+    return table(("measured on", "processor", "cores", "Python"), [row])
+
+
+def _headlines() -> str:
+    rate = _figure("capacity/renewal/16_at_a_time/coordinator/per_second")
+    rows = [
+        ("an empty job, from `submit` to its verified result", _figure("peers/empty job, to python -c pass/ms", "ms")),
+        ("an empty call to a [warm job](docs/guides/owner/executor.md)", _figure("executor/empty_call/ms", "ms")),
+        ("time added to a job of one minute", _amount(100 * _get("job/overhead/measured"), "%")),
+        ("a revocation, until every custodian has confirmed it", _figure("changes/revoke/near_ms", "ms")),
+        ("releases to workers in a second, by one coordinator on a core of its own", rate),
+        ("memory of a custodian", _figure("memory/custodian/rss_mib", "MiB")),
+    ]
+    return table(("", ""), rows)
+
+
+def _commands() -> str:
+    rows = {
+        "`version`, beside `vault version`": "version, to vault version",
+        "`key list`, beside `vault list`": "key list, to vault list",
+        "`seal` of 1 KiB, beside `vault list`": "seal 1 KiB unlocked, to vault list",
+        "`data decrypt` of 1 KiB, beside `vault list`": "decrypt 1 KiB unlocked, to vault list",
+        "`seal` of 2 GiB, beside age": "seal 2 GiB, to age",
+        "`data decrypt` of 2 GiB, beside age": "decrypt 2 GiB, to age",
+        "`submit` of 1 GiB, beside `cp` and `sync`": "submit 1 GiB, to cp and sync",
+        "`submit` of the same input again, beside the first time": "submit again, to the first time",
+        "`result` of 1 GiB, beside `cp` and `sync`": "result 1 GiB, to cp and sync",
+        "an empty job until its verified result, beside `python -c pass`": "empty job, to python -c pass",
+    }
+    return _beside("the other", {what: f"peers/{name}" for what, name in rows.items()})
+
+
+def _executors() -> str:
+    rows = {
+        "an empty call": "executor/empty_call",
+        "`map` of 10,000 calls": "executor/map_of_10000",
+        "an array of 100 MiB, there and back": "executor/array_of_100_mib_and_back",
+    }
+    return _beside("Dask", rows)
+
+
+def _long_loops() -> str:
+    growth = max(_get("executor/growth_in_100000_calls_mib").values())
+    return _measured(
+        _row("a call, 50 ms of round trip from the coordinator", _get("executor/over_distance/call_ms"), "ms"),
+        _row("the largest growth of a process over 100,000 calls", growth, "MiB"),
+    )
+
+
+def _jobs() -> str:
+    return _measured(
+        _row("time added to a job of one minute", 100 * _get("job/overhead/measured"), "%", Target(2)),
+        _row("start with cached packages", _get("job-start/packages/start_s"), "s", Target(1.5)),
+        _row("start in a cached image", _get("job-start/image/start_s"), "s", Target(1.5)),
+        _row("time added by 50,000 files", _get("job-start/files/added_s"), "s"),
+        _row("an all-reduce, to plain WireGuard's time", _get("nodes/job_over_wireguard/median"), "", Target(1.1)),
+        _row("the same, to an unencrypted link's time", _get("nodes/job_over_plain/median")),
+        _row("from the last rank's release to its program", _get("nodes/ready_seconds/median"), "s", Target(2)),
+    )
+
+
+def _streaming() -> str:
+    def cells(store: str, part: str) -> Row:
+        read, mapped = (_at_least(0.8).cells(_get(f"{part}/{how}/speed_of_store"), "")[0] for how in ("read", "mmap"))
+        return store, _figure(f"{part}/store/mib_s", "MiB/s"), read, mapped, _figure(f"{part}/bare/speed_of_store")
+
+    stores = {"behind a link of 5 Gbit/s": "streaming-link", "MinIO": "streaming-s3", "the coordinator's": "streaming"}
+    columns = "store", "its speed", "`read`", "`mmap`", "bare reader"
+    return table(columns, [cells(store, part) for store, part in stores.items()])
+
+
+def _transfers() -> str:
+    return _measured(
+        _row("`data push` to S3, to MinIO's client", _get("data-store/s3.push/ratio"), "", _at_least(0.9)),
+        _row("`data pull` from S3, to MinIO's client", _get("data-store/s3.pull/ratio"), "", _at_least(0.9)),
+        _row("`data push` to the coordinator, to `cp`", _get("data-store/disk.push/ratio"), "", _at_least(0.8)),
+        _row("`data pull` from the coordinator, to `cp`", _get("data-store/disk.pull/ratio"), "", _at_least(0.8)),
+    )
+
+
+def _gateway() -> str:
+    def both(name: str) -> list[float]:
+        return [_get(f"gateway/{operation}/{name}") for operation in ("encrypt", "decrypt")]
+
+    return _measured(
+        _row("Vault's calls in a second, with 16 callers", min(both("vault_per_second"))),
+        _row("with `reuse`: median latency, to Vault's", max(both("latency_ratio")), "", Target(1)),
+        _row("with `reuse`: rate with 16 callers, to Vault's", min(both("rate_ratio")), "", _at_least(1)),
+        _row("without: rate with 16 callers, to Vault's", min(both("quorum_ratio")), "", _at_least(0.25)),
+        _row("without: rate with 128 callers, to Vault's", min(both("quorum_many_ratio")), "", _at_least(1)),
+        _row("without: keys in batches of 1,000, to Vault's rate", min(both("batch_ratio")), "", _at_least(1)),
+    )
+
+
+def _keys() -> str:
+    rotating = _get("ceremonies/releases/p99_ratio")
+    return _measured(
+        _row("an owner's key request", _get("ceremonies/releases/quiet/p50_ms"), "ms"),
+        _row("its 99th percentile during constant rotations, to that without", rotating, "", Target(2)),
+        _row("a rotation beside these requests", _get("ceremonies/releases/rotation_p50_ms"), "ms"),
+        _row("repair of 10,000 seeds by 16 custodians", _get("ceremonies/repair/repair_s"), "s", Target(10)),
+        _row("leaves that a late custodian reads in a second", _get("changes/leaves_per_second"), "", _at_least(1e5)),
+    )
+
+
+def _changes() -> str:
+    def cells(what: str, step: str) -> Row:
+        bounds = {"near": 100, "far_custodians": 300, "far_caller": 300}
+        targets = {place: Target(bound if "revoke" in step else math.inf) for place, bound in bounds.items()}
+        return what, *(target.cells(_get(f"changes/{step}/{place}_ms"), "ms")[0] for place, target in targets.items())
+
+    steps = {
+        "the floor": "floor",
+        "`grant revoke`": "grant_revoke",
+        "the operators' `revoke`, with up to 45 entries": "revoke",
+        "the same with up to 90, after a lift": "revoke_after_a_lift",
+        "`grant create`": "grant",
+    }
+    columns = "", "no distance", "distant custodians", "distant caller"
+    return table(columns, [cells(what, step) for what, step in steps.items()])
+
+
+def _coordinator() -> str:
+    ratio = _get("capacity/coordinator_to_custodian")
+    cores = _get("capacity/ten_thousand_workers/coordinator_cores_for_reports")
+    return _measured(
+        _row("its processor time for a worker's release, to a custodian's", ratio, "", Target(1.5)),
+        _row("its cores for the reports of 10,000 busy workers, computed", cores["worker_timeout_30"], "", Target(0.3)),
+        _row("the same with `worker_timeout = 60`", cores["worker_timeout_60"], "", Target(0.3)),
+        _row("its cores for 10,000 idle workers, without gRPC", _get("capacity/idle_workers/coordinator_cores")),
+        _row("1,000 workers: until all run", _get("fleet/seconds_until_all_run"), "s"),
+        _row("1,000 workers: its cores while all run", _get("fleet/coordinator_cores_while_all_run")),
+        _row("1,000 workers: until all have delivered", _get("fleet/seconds_until_all_have_delivered"), "s"),
+    )
+
+
+def _growth() -> str:
+    def cells(what: str, name: str, bound: float | None) -> Row:
+        unit = name.rpartition("_")[2]
+        ratio = _row("", _get(f"growth/{name}/ratio"), "", Target(bound) if bound else None)[1:]
+        return what, _figure(f"growth/{name}/a_tenth", unit), _figure(f"growth/{name}/all", unit), *ratio
+
+    rows = [
+        cells("start of a custodian", "custodian_start_s", 2),
+        cells("start of the coordinator", "coordinator_start_s", 2),
+        cells("key request", "release_ms", 1.33),
+        cells("`submit`", "submit_ms", 1.33),
+        cells("list of jobs", "list_jobs_ms", 1.33),
+        cells("status", "status_ms", 1.33),
+        cells("revocation of 1,000 and of 10,000 workers", "revocation_s", None),
+    ]
+    return table(("", "a tenth", "all", "ratio", "target"), rows)
+
+
+def _large_clusters() -> str:
+    return _measured(
+        _row("status with 10,000 grants and services", _get("status/status_ms") / 1000, "s", Target(1)),
+        _row("its first answer, for which custodians judge each of them", _get("status/first_s"), "s"),
+        _row("rebuilding a lost job database with 1,000 data sets", _get("rebuild/1000/rebuild/seconds"), "s"),
+        _row("the same with 10,000", _get("rebuild/10000/rebuild/seconds"), "s"),
+    )
+
+
+def _memory() -> str:
+    return _measured(
+        _row("an idle custodian", _get("memory/custodian/rss_mib"), "MiB", Target(90)),
+        _row("an idle coordinator", _get("memory/coordinator/rss_mib"), "MiB"),
+        _row("the coordinator, rebuilding 10,000 data sets", _get("rebuild/10000/rebuild/memory_mib"), "MiB"),
+        _row("an idle worker", _get("memory/worker/rss_mib"), "MiB"),
+        _row("a worker's peak while it streams", _get("streaming-link/worker_peak_mib/after"), "MiB"),
+        _row("a service's agent", _get("agent/resident_mib"), "MiB", Target(60)),
+        _row("its peak while it loads data", _get("agent/peak_while_loading_mib"), "MiB"),
+        _row("an idle gateway", _get("gateway/memory/idle_mib"), "MiB"),
+        _row("its peak, with a flood of the largest requests", _get("gateway/memory/peak_mib"), "MiB", Target(150)),
+    )
+
+
+def _roles() -> str:
+    def cell(figures: dict[str, Any], role: str) -> str:
+        if role not in figures:
+            return ""
+        rate = "" if role == "postgresql" else f": {_amount(figures[role]['per_second'])} a second"
+        return _amount(figures[role]["cpu_ms"], "ms") + rate
+
+    operations = {
+        "an owner's key request, alone": "key_request/alone",
+        "the same, 32 at a time": "key_request/32_at_a_time",
+        "a release to a worker with new evidence, alone": "renewal/alone",
+        "the same, 16 at a time": "renewal/16_at_a_time",
+        "a busy worker's report": "report",
+    }
+    roles = "caller", "coordinator", "custodian", "postgresql"
+    rows = [(what, *(cell(_get(f"capacity/{path}"), role) for role in roles)) for what, path in operations.items()]
+    return table(("", "caller", "coordinator", "each custodian", "PostgreSQL"), rows)
+
+
+def _two_coordinators() -> str:
+    def cells(what: str, name: str, alone: str) -> Row:
+        both = _get(f"capacity/two_coordinators/{name}")
+        each = max(both[role]["cpu_ms"] for role in ("coordinator", "second_coordinator"))
+        return what, _amount(each, "ms"), _amount(_get(f"capacity/{alone}/coordinator/cpu_ms") / each)
+
+    rows = [
+        cells("an owner's key request", "key_request", "key_request/32_at_a_time"),
+        cells("a release to a worker", "renewal", "renewal/16_at_a_time"),
+        cells("a busy worker's report", "report", "report"),
+    ]
+    return table(("", "each of two, with half of the calls", "rate, to that of one"), rows)
+
+
+_PAGES = {
+    "README.md": (_headlines,),
+    "docs/guides/operator/capacity.md": (_roles, _two_coordinators),
+    "docs/performance.md": (
+        _run,
+        _commands,
+        _executors,
+        _long_loops,
+        _jobs,
+        _streaming,
+        _transfers,
+        _gateway,
+        _keys,
+        _changes,
+        _coordinator,
+        _growth,
+        _large_clusters,
+        _memory,
+    ),
+}
+
+
+def pages() -> dict[Path, str]:
+    texts = {}
+    for page, tables in _PAGES.items():
+        text = (ROOT / page).read_text("utf-8")
+        for make in tables:
+            text = with_table(text, make.__name__.lstrip("_"), _SOURCE, make())
+        texts[ROOT / page] = text
+    return texts
