@@ -24,6 +24,7 @@ nav:
       - Workers: docs/guides/worker/
       - Auditors: docs/guides/auditor/
       - Incidents: docs/guides/incidents/
+      - Troubleshooting: [docs/guides/troubleshooting.md, docs/guides/problems/]
       - docs/guides/
   - Reference:
       - docs/reference/README.md
