@@ -97,7 +97,7 @@ class JobRow(Base):
 
     __tablename__ = "jobs"
     __table_args__ = (
-        Index("ix_jobs_queue", "state", "owner", "niceness", "ready_at", "job_id"),
+        Index("ix_jobs_queue", "state", "owner", "niceness", "ready_at", "created_at", "created_micros", "job_id"),
         Index("ix_jobs_owner_created_at", "owner", "created_at", "created_micros", "job_id"),
         Index("ix_jobs_owner_state", "owner", "state"),
         Index("ix_jobs_worker_state", "worker", "state"),

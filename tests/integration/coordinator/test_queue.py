@@ -65,6 +65,19 @@ async def test_owners_share_by_gpus_and_priorities_order_only_their_own_jobs(
     assert (await refusal(ready(owner, alice, 101))).reason is Reason.MALFORMED
 
 
+@pytest.mark.quick
+async def test_the_jobs_of_one_second_run_in_the_order_of_their_submits(running, owner, alice, worker, monkeypatch):
+    monkeypatch.setattr("keyquorum_coordinator.jobs.dispatching.queue._PAGE", 3)
+    second, submitted = int(running.now[0]) + 1, []
+    for tenths in range(1, 9):
+        running.now[0] = second + tenths / 10
+        submitted.append(await ready(owner, alice, gpus=1))
+    order = []
+    for _ in submitted:
+        order.append(await ask(worker, order))
+    assert order == submitted
+
+
 async def test_small_jobs_do_not_starve_a_large_one(owner, alice, worker):
     first, large, _ = [await ready(owner, alice, priority, gpus) for priority, gpus in ((3, 1), (2, 8), (1, 1))]
     assert await ask(worker) == first

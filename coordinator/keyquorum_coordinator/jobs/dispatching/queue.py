@@ -30,11 +30,13 @@ MAX_PRIORITY: Final = 100
 _PAGE: Final = 32
 _MAX_CACHED: Final = 100_000
 _MAX_PARSED: Final = 1000
-_ORDER: Final = (JobRow.niceness, JobRow.ready_at, JobRow.job_id)
-_START: Final = (-MAX_PRIORITY, 0, "")
+_ORDER: Final = (JobRow.niceness, JobRow.ready_at, JobRow.created_at, JobRow.created_micros, JobRow.job_id)
+"""Jobs that became ready in the same second go in the order of their submits."""
+_Position = tuple[int, int, int, int, str]
+_START: Final[_Position] = (-MAX_PRIORITY, 0, 0, 0, "")
 _READY: Final = JobRow.state == JobState.READY
 _MANIFEST: Final = select(JobRow.manifest).where(JobRow.job_id == bindparam("job"))
-_PLACE: Final = "niceness", "ready_at", "job_id"
+_PLACE: Final = tuple(each.key for each in _ORDER)
 _NEXT: Final = (
     select(*_ORDER, JobRow.owner)
     .where(_READY, JobRow.owner == bindparam("owner"), JobRow.not_after > bindparam("now"))
@@ -63,7 +65,7 @@ class Queued:
     needs: Needs
 
 
-_Page = tuple[list[Queued], tuple[int, int, str] | None]
+_Page = tuple[list[Queued], _Position | None]
 """An owner's next jobs, and where the next page begins, if there is one."""
 
 
@@ -87,7 +89,7 @@ class Queue:
         owners, self._used, only = await self._database.read(begin)
         heap = sorted(self._place(owner) for owner in owners)
         pages: dict[str, list[Queued]] = {}
-        after: dict[str, tuple[int, int, str] | None] = dict.fromkeys(owners, _START)
+        after: dict[str, _Position | None] = dict.fromkeys(owners, _START)
         if only is not None:
             pages[owners[0]], after[owners[0]] = only
         while heap:
@@ -110,7 +112,8 @@ class Queue:
         def read(session: Session) -> list[Queued]:
             rows = session.execute(select(*_ORDER, JobRow.owner).where(_READY).limit(_MAX_CACHED // 2))
             parsed = itertools.count()
-            return self._queued(session, [row for row in rows if row[2] in self._needs or next(parsed) < _MAX_PARSED])
+            wanted = [row for row in rows if row.job_id in self._needs or next(parsed) < _MAX_PARSED]
+            return self._queued(session, wanted)
 
         return await self._database.read(read)
 
@@ -127,16 +130,18 @@ class Queue:
                 used[job.owner] += _weight(job.needs)
         return owners, used
 
-    def _page(self, owner: str, after: tuple[int, int, str], now: int, session: Session) -> _Page:
+    def _page(self, owner: str, after: _Position, now: int, session: Session) -> _Page:
         rows = session.execute(_NEXT, {"owner": owner, "now": now, **dict(zip(_PLACE, after, strict=True))}).all()
-        last = (rows[-1][0], rows[-1][1] or 0, rows[-1][2]) if len(rows) == _PAGE else None
-        return self._queued(session, rows), last
+        if len(rows) < _PAGE:
+            return self._queued(session, rows), None
+        niceness, ready_at, created_at, micros, job_id, _ = rows[-1]
+        return self._queued(session, rows), (niceness, ready_at or 0, created_at, micros, job_id)
 
-    def _queued(self, session: Session, rows: Iterable[tuple[int, int | None, str, str]]) -> list[Queued]:
+    def _queued(self, session: Session, rows: Iterable[tuple[int, int | None, int, int, str, str]]) -> list[Queued]:
         if len(self._needs) > _MAX_CACHED:
             self._needs = {}
         known, out = self._needs, []
-        for niceness, ready_at, job_id, owner in rows:
+        for niceness, ready_at, _, _, job_id, owner in rows:
             if job_id not in known:
                 known[job_id] = _read_needs(session, job_id)
             if (needs := known[job_id]) is not None:

@@ -15,3 +15,6 @@ def upgrade() -> None:
     op.add_column("jobs", sa.Column("created_micros", sa.Integer(), server_default="0", nullable=False))
     op.drop_index("ix_jobs_owner_created_at", table_name="jobs")
     op.create_index("ix_jobs_owner_created_at", "jobs", ["owner", "created_at", "created_micros", "job_id"])
+    op.drop_index("ix_jobs_queue", table_name="jobs")
+    order = "niceness", "ready_at", "created_at", "created_micros", "job_id"
+    op.create_index("ix_jobs_queue", "jobs", ["state", "owner", *order])
