@@ -70,20 +70,21 @@ def start(
     from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
     from keyquorum_coordinator.ledger.signing_key import load_log_key, log_origin
     from keyquorum_core.ledger.log_keys import LogSigner
+    from keyquorum_runtime.joining.dialogue import warn_of_listener, warn_of_listeners
     from keyquorum_runtime.joining.member import check_same, listen_for
     from keyquorum_runtime.joining.memory import JoiningStore
 
     with refusals(), _one_at_a_time(directory):
         places = _places(database, store)
         default = listen_for(address)
-        listen = listen or default
-        host = listen.rpartition(":")[0]
-        board_listen = with_free_port(board_listen or f"{host}:7444", "--board-listen")
+        api = listen or default
+        host = api.rpartition(":")[0]
+        board = with_free_port(board_listen or f"{host}:7444", "--board-listen")
         if not (directory / CONFIG_NAME).exists():
             ledger = ledger_listen or f"{host}:7480"
-            new = CoordinatorConfig(directory.absolute(), "main", cluster, listen, metrics_listen, ledger_listen=ledger)
+            new = CoordinatorConfig(directory.absolute(), "main", cluster, api, metrics_listen, ledger_listen=ledger)
             if blocks_listen or not store or (is_successor and store.startswith("file:")):
-                new = replace(new, blocks_listen=blocks_address(blocks_listen, listen))
+                new = replace(new, blocks_listen=blocks_address(blocks_listen, api))
             new = replace(new, workloads_listen=workloads_listen, channels_listen=channels_listen, **places)
             signer = None
             if is_successor:
@@ -103,11 +104,24 @@ def start(
                 next_step = f"Repeat the first command, or move the data and then edit {CONFIG_NAME}."
                 raise StateError(Reason.EXISTS, f"{directory} was set up with another {name}", next_step=next_step)
         if first := not memory.begun:
-            create_board(config, address, board_listen, is_successor=is_successor)
+            create_board(config, address, board, is_successor=is_successor)
         if update:
             move_board(config, address)
         elif not has_address(memory, address):
             check_same(directory, memory.request.text("address"), address)
+        warn_of_listeners(
+            directory / CONFIG_NAME,
+            config,
+            listen=listen,
+            ledger_listen=ledger_listen,
+            metrics_listen=metrics_listen,
+            workloads_listen=workloads_listen,
+            channels_listen=channels_listen,
+            blocks_listen=blocks_listen,
+        )
+        if board_listen:
+            next_step = f"Run `keyquorum-coordinator link --board-listen {board_listen} --dir {directory}`"
+            warn_of_listener("--board-listen", board_listen, memory.get("listen").decode(), next_step)
 
     def invite() -> None:
         if first or not config.path(config.roster).exists():  # later starts keep links out of a service's log

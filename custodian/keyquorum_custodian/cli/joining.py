@@ -78,7 +78,7 @@ def join(
     from keyquorum_custodian.server.launch import become
     from keyquorum_custodian.trust.delivery import Delivery
     from keyquorum_runtime.disk.files import read_bytes
-    from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_words
+    from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_listeners, warn_of_words
     from keyquorum_runtime.joining.install import content_of
     from keyquorum_runtime.joining.member import check_same, listen_for, make_request, open_link
     from keyquorum_runtime.joining.moving import coordinator_address, look_for_move
@@ -121,9 +121,9 @@ def join(
         moved = address == unattended.present_address(config)
         there = f"{entry.id} in {entry.jurisdiction} at {address if moved else entry.shown_address}"
         check_same(directory, there, f"{custodian_id} in {jurisdiction} at {address}")
-        if listen and listen != config.listen:
-            kept = f"--listen is ignored: this custodian keeps `listen = {json.dumps(config.listen)}`"
-            typer.echo(printable(f"WARNING: {kept}. Change that in {directory / CONFIG_NAME}."), err=True)
+        warn_of_listeners(
+            directory / CONFIG_NAME, config, listen=listen, metrics_listen=metrics_listen, admin_listen=admin_listen
+        )
         if secret is None and not no_start and peek_scheme(config.keystore) is not Scheme.SLIP39:
             secret = passphrase_from(passphrase_file)
         make_request(directory, found, "custodian", custodian_id, {"card": card})

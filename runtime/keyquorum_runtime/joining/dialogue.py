@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
+from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
@@ -17,7 +18,17 @@ from keyquorum_core.joining.words import parse_words
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["ask_for_words", "introduce", "say", "show_words", "wait_for", "wait_for_admission", "warn_of_words"]
+__all__ = [
+    "ask_for_words",
+    "introduce",
+    "say",
+    "show_words",
+    "wait_for",
+    "wait_for_admission",
+    "warn_of_listener",
+    "warn_of_listeners",
+    "warn_of_words",
+]
 
 _POLL_SECONDS: Final = 1.0
 _PASSING: Final = (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.NOT_YET_VALID)
@@ -67,6 +78,21 @@ def warn_of_words(memory: JoiningStore, words: str) -> None:
         words = parse_words(words, "the operator")
     if words and sponsor and words != sponsor_words(sponsor, memory.get("roster").decode()):
         say("WARNING: --words is NOT used after joining. Compare the digest of roster.json with an operator.")
+
+
+def warn_of_listener(option: str, given: str, kept: str, next_step: str) -> None:
+    """Says that a repeated command does not use this option. A given port 0 stands for any port."""
+    if given not in (kept, f"{kept.rpartition(':')[0]}:0"):
+        say(f"WARNING: {option} is ignored, because this server is set up already. {next_step}.")
+
+
+def warn_of_listeners(file: Path, config: object, **given: str) -> None:
+    """:func:`warn_of_listener` for members of ``config``, which is read from ``file``. Empty ones were not given."""
+    for name, address in given.items():
+        if address:
+            wanted = "" if address == "none" else address
+            option = f"--{name.replace('_', '-')}"
+            warn_of_listener(option, wanted, getattr(config, name), f'Set `{name} = "{wanted}"` in {file}')
 
 
 def ask_for_words(prompt: str, whose: str) -> str:

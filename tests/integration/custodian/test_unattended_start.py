@@ -1,5 +1,6 @@
 """``start`` and ``join`` as the chart's init container runs them: again at every start, with changed values."""
 
+import re
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -51,6 +52,24 @@ def test_a_coordinator_takes_a_new_address_until_its_first_roster(tmp_path):
     assert late.returncode == 0
     assert "192.0.2.2:7443 is NOT used" in late.stdout + late.stderr
     assert JoiningStore(folder).request.text("address") == "192.0.2.1:7443"
+
+
+def test_a_coordinator_names_each_listener_that_it_ignores(tmp_path):
+    folder = tmp_path / "data"
+    first = ["--metrics-listen=127.0.0.1:0", "--blocks-listen=none", "--ledger-listen=127.0.0.1:7481"]
+    for _ in range(2):
+        done = start(folder, "127.0.0.1:7443", *first, "--board-listen=127.0.0.1:0")
+        assert done.returncode == 0, done.stderr
+        assert "ignored" not in done.stderr
+    before = load_config(folder)
+    names = "board", "ledger", "metrics", "workloads", "channels", "blocks"
+    options = ["--listen", *(f"--{name}-listen" for name in names)]
+    done = start(folder, "127.0.0.1:7443", *(f"{option}=127.0.0.1:{7001 + n}" for n, option in enumerate(options)))
+    assert done.returncode == 0, done.stderr
+    assert sorted(re.findall(r"WARNING: (\S+) is ignored", done.stderr)) == sorted(options)
+    assert f'Set `channels_listen = "127.0.0.1:7006"` in {folder}/coordinator.toml' in done.stderr
+    assert "link --board-listen 127.0.0.1:7002" in done.stderr
+    assert load_config(folder) == before
 
 
 def test_a_coordinator_starts_on_postgresql_and_keeps_its_database(tmp_path):

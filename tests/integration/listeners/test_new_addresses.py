@@ -23,7 +23,8 @@ def setting(scene, file, name="coordinator"):
 
 
 def test_a_repeated_join_says_that_it_keeps_the_listener(scene):
-    assert "--listen is ignored" in scene.join("custodian", "de-1", "--listen", "127.0.0.1:7999")
+    for option in ("--listen", "--metrics-listen", "--admin-listen"):
+        assert f"{option} is ignored" in scene.join("custodian", "de-1", option, "127.0.0.1:7999")
     assert "WARNING" not in scene.join("custodian", "de-1", "--listen", load_config(scene.root / "de-1").listen)
 
 
