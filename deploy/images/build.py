@@ -24,6 +24,8 @@ _CLEAN_BASE = (
     'rm -f "$1/etc/hostname" "$1/etc/resolv.conf" "$1/etc/apt/sources.list" && '
     'find "$1" -xdev -type f -perm /6000 -exec chmod ug-s {} +'
 )
+# Their owner depends on whether apt's user may enter TMPDIR. apt makes them again when it needs them.
+_APT_FOLDERS = ("/var/cache/apt/archives/partial", "/var/lib/apt/lists/partial")
 _VERSION = """
 import sys
 if sys.version_info < (3, 11):
@@ -48,7 +50,7 @@ class Builder:
         self._work = work
 
     def debian(self, suite: str, mirrors: Sequence[str]) -> str:
-        """Make a base with Python, a shell and no setuid program. Returns its name."""
+        """Make a base with Python, a shell and no setuid program. Returns its id."""
         files = self._work / "base.tar"
         mirrors = mirrors or (_DEBIAN, f"deb {_DEBIAN}-security {suite}-security main")
         command = ["mmdebstrap", "--quiet", "--variant=essential", f"--include={_PACKAGES}"]
@@ -59,7 +61,9 @@ class Builder:
         subprocess.run([*command, suite, files, *mirrors], check=True, env=environment, stdin=subprocess.DEVNULL)
         with self._container("scratch") as container:
             self._buildah("add", "--quiet", container, str(files), "/")
-            return self._commit(container, self._work / "base")
+            self._run(container, "rmdir", *_APT_FOLDERS)
+            # The base stays in the storage. For a base in a folder, buildah refuses a path that is no valid image name.
+            return self._commit(container)
 
     def image(self, name: str, base: str, extras: Sequence[str], out: Path) -> str:
         """Write the image of the role ``name`` to ``out``. Returns its digest. ``extras`` are more lock files."""
@@ -70,7 +74,7 @@ class Builder:
             self._buildah("copy", "--quiet", container, f"{files}{PREFIX}", PREFIX)
             shutil.rmtree(files)
             self._run(container, "sh", "-ec", _FINISH)
-            self._commit(container, layout)
+            self._commit(container, f"oci:{layout}:localhost/{name}")
         version = tomllib.loads((ROOT / role.folder / "pyproject.toml").read_text())["project"]["version"]
         return write_archive(layout, role, f"keyquorum-{name}", version, out)
 
@@ -89,11 +93,9 @@ class Builder:
     def _run(self, container: str, *command: str) -> str:
         return self._buildah("run", "--isolation=chroot", "--user=0:0", container, "--", *command)
 
-    def _commit(self, container: str, layout: Path) -> str:
-        target = f"oci:{layout}:localhost/{layout.name}"
+    def _commit(self, container: str, *target: str) -> str:
         options = "--quiet", "--format=oci", "--disable-compression=false", "--omit-history", f"--timestamp={_EPOCH}"
-        self._buildah("commit", *options, container, target)
-        return target
+        return self._buildah("commit", *options, container, *target)
 
     def _buildah(self, *arguments: str) -> str:
         storage = f"--root={self._work / 'storage'}", f"--runroot={self._work / 'run'}", "--storage-driver=vfs"

@@ -144,7 +144,9 @@ def test_the_webhook_serves(images, tmp_path):
     tool(*image.command(tmp_path, *image.health), fails=True)
 
 
-def test_a_second_build_gives_the_same_bytes(tmp_path):
+def test_a_second_build_gives_the_same_bytes(tmp_path, monkeypatch):
+    (work := tmp_path / "No-_image").mkdir()  # an image cannot have this name
+    monkeypatch.setenv("TMPDIR", str(work))
     options = shlex.split(os.environ.get("KEYQUORUM_IMAGE_OPTIONS", ""))
     tool("python", "-m", "deploy.images", *options, "--out", tmp_path)
     assert [role for role in ROLES if not filecmp.cmp(file_of(role), file_of(role, tmp_path), shallow=False)] == []
