@@ -10,6 +10,8 @@ import re
 import shutil
 import subprocess
 import tarfile
+import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -48,6 +50,16 @@ def peak_mib(pid):
     return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10
 
 
+def peak_until_exit(process):
+    """``ru_maxrss`` would include the peak of this test's process."""
+    peak = peak_mib(process.pid)
+    while process.poll() is None:
+        with suppress(TypeError):  # a process that has just ended has no memory
+            peak = peak_mib(process.pid)
+        time.sleep(0.05)
+    return peak
+
+
 def test_a_large_image_runs_with_constant_memory(tmp_path):
     if shutil.disk_usage(tmp_path).free < 3.2 * SIZE:
         pytest.skip(f"this needs {int(3.2 * SIZE) >> 30} GiB of free disk space")
@@ -64,12 +76,11 @@ def test_a_large_image_runs_with_constant_memory(tmp_path):
             submit = subprocess.Popen(
                 [*program("keyquorum"), "job", "submit", tmp_path / "job", "--key", "large", *access]
             )
-            _, status, used = os.wait4(submit.pid, 0)
-            submit.returncode = status
-            assert status == 0
+            of_client = peak_until_exit(submit)
+            assert submit.returncode == 0
             (job,) = client.jobs()
             assert (client.wait(job.id), b"".join(client.logs(job.id))) == ("completed", b"arrived")
-            peaks = [used.ru_maxrss >> 10, peak_mib(cluster.coordinator.pid), peak_mib(cluster.worker.pid)]
+            peaks = [of_client, peak_mib(cluster.coordinator.pid), peak_mib(cluster.worker.pid)]
     finally:
         shutil.rmtree(layout.coordinator / "artifacts", ignore_errors=True)
     print("MiB of client, coordinator and worker:", peaks)
