@@ -11,12 +11,9 @@ The tool for mutants imports this module before pytest does, so: PYTEST_DONT_REW
 
 import os
 import re
-import zlib
 from collections import defaultdict
 
 import pytest
-
-from tests.support.processes.distribution import shares_the_cluster
 
 CI_TIERS = ("quick", "slow")
 PARTS = ("soak", "explore", "years", "guest", "images")
@@ -36,7 +33,6 @@ EXPECTED_SKIPS = (
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=(*CI_TIERS, *PARTS), help="run only this tier; default: quick and slow")
     parser.addoption("--all-cases", action="store_true", help="also run the cases that `sampled` leaves out")
-    parser.addoption("--half", type=int, metavar="N", help="run one half of the files: another for even and odd N")
     parser.addoption("--strict-skips", action="store_true", help="fail on a skip that tests/tiers.py does not expect")
 
 
@@ -95,12 +91,6 @@ def tiers_of(items):
     return tiers
 
 
-def _is_in_half(item, half):
-    """Tests that share the end-to-end cluster depend on each other's state, so they are in both halves."""
-    file = item.nodeid.partition("::")[0]
-    return shares_the_cluster(item.path) or zlib.crc32(file.encode()) % 2 == half % 2
-
-
 def pytest_ignore_collect(collection_path, config):
     is_module = collection_path.match("test_*.py")
     if is_module and config.getoption("tier") == "quick" and not has_quick_tests(collection_path):
@@ -116,8 +106,6 @@ def pytest_collection_modifyitems(config, items):
     chosen |= {item for item in items if tiers[item] in CI_TIERS and _part_with_all_cases(item) in wanted}
     if config.getoption("all_cases"):
         chosen |= {item for item in items if _marked_tier(item) in wanted}
-    if (half := config.getoption("half")) is not None:
-        chosen = {item for item in chosen if _is_in_half(item, half)}
     # The quick tier reads only some files. No test may fall between the two tiers.
     quick_files = {item.path for item in items if tiers[item] == "quick"} if tier == "slow" else ()
     if hidden := [str(file) for file in quick_files if not has_quick_tests(file)]:

@@ -68,12 +68,6 @@ def test_markers_choose_the_tier(run, pytester, options, passed, large):
     assert [names(reports) for reports in run(*options).listoutcomes()] == [passed, large, []]
 
 
-def test_each_file_is_in_exactly_one_half(run, pytester):
-    pytester.makepyfile(**{f"test_{name}": f"def test_{name}(): pass" for name in "abcdefgh"})
-    even, odd = (names(run(f"--half={number}").listoutcomes()[0]) for number in (10, 11))
-    assert (sorted(even + odd), bool(even), bool(odd)) == (list("abcdefgh"), True, True)
-
-
 @pytest.mark.parametrize(("number", "kept"), [(1, "4"), (2, "04"), (3, "024"), (5, "01234"), (9, "01234")])
 def test_a_sample_is_evenly_spaced(number, kept):
     assert evenly_spaced("01234", number) == list(kept)
