@@ -2,8 +2,9 @@
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_protos.v1.coordinator_pb2 import ListKeysRequest
+from keyquorum_protos.v1.coordinator_pb2 import Job, ListKeysRequest
 from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene  # noqa: F401
+from tests.support.scenes.coordinator import Owner, submit
 
 
 async def test_the_wire_records_drops_and_rewrites_calls(scene):  # noqa: F811
@@ -26,3 +27,14 @@ async def test_the_wire_records_drops_and_rewrites_calls(scene):  # noqa: F811
         ) as calls:
             await fails(Reason.UNKNOWN_KEY, client.key_epochs("key-1"))
         assert calls
+
+
+async def test_the_wire_replays_calls_to_a_restored_coordinator(scene):  # noqa: F811
+    backup = scene.backup()
+    owner = Owner("alice", scene.committee.owner.identity, scene.committee.owner.recipient)
+    with scene.wire.record("Jobs/Submit") as calls:
+        job = await submit(scene.running.caller("owner", "alice"), owner, key_id="key-1")
+    assert scene.backup() != backup
+    await scene.restore(backup)
+    (answer,) = await scene.wire.replay(calls, scene.running.caller("owner", "alice").channel)
+    assert Job.FromString(answer).job_id == job

@@ -1,9 +1,10 @@
-"""Records, drops and rewrites the gRPC calls that nodes in this process receive.
+"""Records, replays, drops and rewrites the gRPC calls that nodes in this process receive.
 
 A test names a call as ``SERVICE/METHOD``, so it depends on the protocol and not on the code behind it::
 
     with scene.wire.record("Changes/Enter") as calls:
         await client.data_remove("cohort")
+    await scene.wire.replay(calls, scene.running.caller("owner", "alice").channel)
     scene.wire.drop("Custodian/Release", at="ch-1")
     scene.wire.rewrite("Keys/GetKey", lambda answer: setattr(answer, "state", "active"))
 
@@ -88,6 +89,12 @@ class Wire:
     def rewrite_requests(self, rpc, edit, at=()):
         """Like :meth:`rewrite`, for each request before the node reads it."""
         return self._add(rpc, at, edit_request=edit)
+
+    async def replay(self, calls, channel):
+        """Sends the requests of recorded unary calls again over ``channel``, and returns the serialised answers."""
+        assert calls, "nothing was recorded"
+        requests = [(call.rpc, request.SerializeToString()) for call in calls for request in call.requests]
+        return [await channel.unary_unary(rpc)(request) for rpc, request in requests]
 
     def _add(self, rpc, at, **effects):
         path = f"/keyquorum.v1.{rpc}"

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
@@ -71,6 +72,23 @@ class CeremonyScene:
         folder = self.folder.with_name(f"{self.folder.name}-b")
         self.running = await Running.start(folder, self.committee, clock=self.committee.clock)
         await asyncio.wait_for(self.running.server.sequencer.writable(), 30)  # it gets the leaves from custodians
+        self.operator = self.running.caller("operator", "olga")
+
+    def backup(self) -> bytes:
+        """Return a copy of the coordinator's job database, for :meth:`restore`."""
+        config = self.running.config
+        with closing(sqlite3.connect(config.path(config.database))) as database:
+            return database.serialize()
+
+    async def restore(self, backup: bytes) -> None:
+        """Restart the coordinator with an earlier job database. Its ledger and its store stay as they are."""
+        config = self.running.config
+        await self.running.stop()
+        path = config.path(config.database)
+        for journal in path.parent.glob(f"{path.name}-*"):
+            journal.unlink()
+        path.write_bytes(backup)
+        self.running = await Running.again(config, self.committee)
         self.operator = self.running.caller("operator", "olga")
 
     async def stop(self) -> None:
