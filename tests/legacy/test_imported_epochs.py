@@ -39,9 +39,9 @@ from tests.support.keys.epochs import call, keep_back_the_list_of, never_got
 from tests.support.keys.invented_epochs import invent
 from tests.support.keys.older_cluster import older
 from tests.support.keys.retired_epochs import Job, pass_time, served
+from tests.support.legacy.committees import open_older_committee
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.changes import let_ledger_decide
-from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import enter_offers, vouch
 
 __all__ = ["older"]
@@ -306,7 +306,7 @@ def endorse(node, epoch):
 @pytest.mark.quick
 @pytest.mark.parametrize("others", ["list the epoch", "deny it", "are kept back"])
 def test_a_custodian_that_missed_a_rotation_endorses_no_sealing_key_after_the_upgrade(tmp_path, others):
-    with open_committee(tmp_path) as (committee, _):
+    with open_older_committee(tmp_path) as (committee, _):
         Make.rotate(committee, "key-1").activate()
         never_got(Mock(committee=committee), "key-1", 2, ["ch-1", "no-1"] if others == "deny it" else ["ch-1"])
         let_ledger_decide(committee)
@@ -322,7 +322,7 @@ def test_a_custodian_that_missed_a_rotation_endorses_no_sealing_key_after_the_up
 
 
 def test_a_repair_does_not_make_an_epoch_active_that_is_older_than_the_imported_one(tmp_path):
-    with open_committee(tmp_path) as (committee, _):
+    with open_older_committee(tmp_path) as (committee, _):
         Make.rotate(committee, "key-1").activate()
         for epoch in (2, 1):
             never_got(Mock(committee=committee), "key-1", epoch, ["no-1"])

@@ -24,9 +24,9 @@ from tests.support.scenes.changes import signed_statements
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module", params=[False, True], ids=["an epoch in the ledger", "one from before the upgrade"])
-def site(request, tmp_path_factory):
-    made = Site(tmp_path_factory.mktemp("site"), before_upgrade=request.param)
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    made = Site(tmp_path_factory.mktemp("site"))
     yield made
     made.committee.close()
 
@@ -57,7 +57,6 @@ def unpack(site, tmp_path, monkeypatch, capsys):
     return both
 
 
-@pytest.mark.sampled(1)
 def test_the_receipts_of_the_epochs_custodians_count(site, unpack, tmp_path):
     said, warnings = unpack()
     assert (said["custodians"], said["ledger_decided"]) == (list(site.committee.ids), True)
@@ -65,19 +64,16 @@ def test_the_receipts_of_the_epochs_custodians_count(site, unpack, tmp_path):
     assert "second history" not in warnings
 
 
-@pytest.mark.sampled(1)
 def test_an_undecided_release_has_a_warning(unpack):
     said, warnings = unpack(cosigners=["ch-1", "is-1"])
     assert said["ledger_decided"] is False
     assert "second history" in warnings
 
 
-@pytest.mark.sampled(1)
 def test_the_present_custodians_must_have_cosigned(unpack):
     assert "not cosigned" in unpack(cosigners=["ch-1"])[0]["error"]["message"]
 
 
-@pytest.mark.sampled(1)
 def test_the_keys_of_one_roster_in_between_count_with_a_warning(site, unpack, caplog, tmp_path):
     said, _ = unpack([site.receipts[1][name] for name in ("ch-1", "is-1")])
     assert said["custodians"] == ["ch-1", "is-1"]
@@ -85,14 +81,12 @@ def test_the_keys_of_one_roster_in_between_count_with_a_warning(site, unpack, ca
     assert "since been replaced" in caplog.text
 
 
-@pytest.mark.sampled(1)
 def test_without_statements_only_present_keys_count(site, unpack, caplog):
     assert "`job fetch`" in unpack(answering=["ch-1"])[0]["error"]["next_step"]
     assert "fetch it again" in caplog.text
     assert unpack(site.receipts[2].values(), answering=[])[0]["custodians"] == ["ch-1", "no-1"]
 
 
-@pytest.mark.sampled(1)
 def test_an_earlier_quorum_cannot_invent_the_certificate(site, unpack):
     proof, question = site.proof(), _question(site.job, peek_certificate(site.invented).digest)
     proof.certificate = site.invented
@@ -102,7 +96,6 @@ def test_an_earlier_quorum_cannot_invent_the_certificate(site, unpack):
     assert "no quorum of custodians confirms epoch 2" in error["next_step"]
 
 
-@pytest.mark.sampled(1)
 def test_the_proof_is_for_one_epoch_and_job(site):
     proof, present = site.proof(), site.committee.roster
     assert open_committee(proof, site.job, present).roster == site.then
@@ -112,19 +105,16 @@ def test_the_proof_is_for_one_epoch_and_job(site):
         open_committee(proof, replace(site.job, subject=bytes(32)), present)
 
 
-@pytest.mark.sampled(1)
 def test_the_present_roster_must_lead_back_to_the_epochs(site):
     proof, present = site.proof(), site.committee.roster
     proof.rosters.remove(site.earlier[present.previous].payload())
     refused(Reason.ROSTER, open_committee, proof, site.job, present)
 
 
-@pytest.mark.sampled(1)
 def test_statements_of_replaced_keys_prove_nothing(site):
     proof, old = site.proof(), site.committee.roster
     others = tuple(replace(each, identity=Identity.generate().public) for each in old.custodians)
     renewed = replace(old, version=old.version + 1, previous=old.digest)
     with pytest.raises(KeyquorumError, match="no quorum"):
         open_committee(proof, site.job, replace(renewed, custodians=others))
-    if site.then.cluster_id:
-        assert open_committee(proof, site.job, renewed).roster == site.then
+    assert open_committee(proof, site.job, renewed).roster == site.then

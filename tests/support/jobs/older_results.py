@@ -27,34 +27,22 @@ from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_runtime.rpc.changes import read_question
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
 from tests.support.client_world import job_folder
-from tests.support.custodian import build_committee
 from tests.support.data_sets import sealing_key_of
 from tests.support.keys.invented_epochs import invent
-from tests.support.scenes.changes import enter, let_ledger_decide, signed_statements
+from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.transitions import approve, asked, enter_offers, next_roster, serving, vouch
 
 
 class Site:
     """A job on epoch 2 of ``key-1``. Since its run, is-1 was replaced twice, and no-1 once."""
 
-    def __init__(self, folder, *, before_upgrade):
+    def __init__(self, folder):
         self.folder, self.earlier = folder, {}
-        self.committee = committee = build_committee(folder / "cluster")
-        committee.open_all()
-        committee.generate()
-        if before_upgrade:
-            self.certificate = Make.rotate(committee, "key-1").activate()
-            self.invented, self.then = invent(committee, "key-1", 2), committee.roster
-        self.earlier[committee.roster.digest] = committee.roster
-        let_ledger_decide(committee)
-        enter_offers(committee, *committee.ids)  # imports the older epochs
-        vouch(committee)
-        if not before_upgrade:
-            self.certificate = Make.rotate(committee, "key-1").confirm().certificate
-            self.invented, self.then = invent(committee, "key-1", 2), committee.roster
-            enter(committee, self.certificate)
+        self._make_epochs()
+        committee = self.committee
         self._run()
         self.receipts = []
         for name in ("is-1", "no-1", "is-1"):
@@ -71,6 +59,16 @@ class Site:
                 enter_offers(committee, *committee.ids)
             assert serving(committee) == set(committee.ids)
         self.profile = SimpleNamespace(roster=committee.roster, earlier=self.earlier, roster_of=self.earlier.get)
+
+    def _make_epochs(self):
+        self.committee = found_committee(self.folder / "cluster")
+        self.committee.generate()
+        self._rotate()
+
+    def _rotate(self):
+        self.certificate = Make.rotate(self.committee, "key-1").activate()
+        self.invented = invent(self.committee, "key-1", 2)
+        self.then = self.committee.roster
 
     def _run(self):
         committee, folder, owner = self.committee, self.folder, self.committee.owner
@@ -122,13 +120,13 @@ class Site:
 class Robbed(Site):
     """``old`` has the custodians' keys in the roster of the epoch, and ``new`` those in the present one."""
 
-    def __init__(self, folder, data, before_upgrade=False):
+    def __init__(self, folder, data):
         def with_data(settings, _):
             return replace(settings, options=replace(settings.options, data=data))
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(packing, "with_digests", with_data)
-            super().__init__(folder, before_upgrade=before_upgrade)
+            super().__init__(folder)
         self.new = self._identities()
 
     def _identities(self):

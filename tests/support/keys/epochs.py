@@ -32,7 +32,7 @@ from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from tests.support.ceremonies import Destroy, Make, certificate_of
 from tests.support.policies import ALLOW_ALL
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
+from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import knowing_decided, vouch
 
@@ -40,22 +40,16 @@ DAY = 86400
 ROTATED = [(1, "retired"), (2, "active")]
 
 
-def upgraded(folder, size=3):
-    """Epoch 1 of ``key-1`` is older than the ledger's say."""
-    with open_committee(folder, size) as (committee, _):
-        committee.first = committee.roster
-        let_ledger_decide(committee)
+@pytest.fixture
+def committee(tmp_path):
+    with open_committee(tmp_path) as (committee, _):
         yield committee
 
 
 @pytest.fixture
-def committee(tmp_path):
-    yield from upgraded(tmp_path)
-
-
-@pytest.fixture
 def five(tmp_path):
-    yield from upgraded(tmp_path, 5)
+    with open_committee(tmp_path, 5) as (committee, _):
+        yield committee
 
 
 def epochs(committee, name="ch-1"):

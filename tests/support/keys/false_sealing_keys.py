@@ -1,33 +1,27 @@
 """A cluster in which two custodians lie about a sealing key."""
 
-from unittest.mock import AsyncMock
-
 import pytest
 
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.keys import seeds
-from keyquorum_custodian.trust.owners import add_owner
-from tests.support.bed.cluster import ABOUT, connect, next_roster
-from tests.support.custodian import build_committee, save_keys
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.cluster import add_owners, copy_of, enter_roster
+from tests.support.bed.committee import found_committee
 from tests.support.data_sets import FIVE
-from tests.support.scenes.ceremony_scene import open_scene
+
+
+async def _found_five(folder, *_):
+    committee = found_committee(folder / "custodians", FIVE, {"at_least": 3})
+    add_owners(committee, ["bob"])
+    async with with_coordinator(committee, folder / "coordinator") as scene:
+        await scene.generate()
+    return committee
 
 
 @pytest.fixture
 async def scene(tmp_path, monkeypatch):
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
-    c = build_committee(tmp_path / "custodians", FIVE, {"at_least": 3})
-    save_keys(c.folder, "bob", "owner")
-    for name in c.ids:
-        add_owner(c.directory(name) / "owners", (c.folder / "bob.pub.json").read_bytes())
-    async with open_scene(c, tmp_path / "coordinator") as scene:
-        await scene.generate("old")
-        async with connect(scene) as client:
-            (await client.data_key("old", **ABOUT)).close()
-        await next_roster(scene, oldest_release=RELEASE)
-        await scene.generate()
+    async with copy_of(_found_five, tmp_path, monkeypatch) as scene:
+        await enter_roster(scene)
         yield scene
 
 

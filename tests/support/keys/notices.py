@@ -10,7 +10,7 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.ceremonies import Make
 from tests.support.keys.epochs import by_policy, epochs
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import DAY
 
@@ -20,7 +20,6 @@ FILE, SLOTS = ("ab" * 32,), (slots_file("alice", "secrets"),)
 @pytest.fixture
 def committee(tmp_path):
     with open_committee(tmp_path) as (made, _):
-        let_ledger_decide(made)
         yield made
 
 

@@ -41,10 +41,11 @@ from keyquorum_runtime.outlook.prospects import Outlooks
 from keyquorum_runtime.rpc.changes import question_message
 from tests.support import policies
 from tests.support.bed.clock import Clock
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import build_committee, save_keys
+from tests.support.custodian import save_keys
 from tests.support.data_sets import SECRET, key_request, sealing_key_of
-from tests.support.scenes.changes import acceptance, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import acceptance, enter, owners_change, show
 from tests.support.scenes.transitions import continue_log, vouch
 
 DAY = 86400
@@ -84,14 +85,13 @@ class World:
 
     def __init__(self, folder):
         self.clock = Clock()
-        self.committee = committee = build_committee(folder, clock=self.clock)
+        self.committee = committee = found_committee(folder, clock=self.clock)
         self.hospital, self.alice = save_keys(folder, "hospital", "owner"), committee.owner
         for name in committee.ids:
             self.admit(name, "hospital")
         committee.open_all()
         committee.generate()
         self.epoch, self.to, self.version = 1, sealing_key_of(committee), 1
-        let_ledger_decide(committee)
         self.things, self.listed, self.revoked, self._services = [], {}, {}, {}
         self.heir = None
         """The keys that act for the hospital after its transfer, under the hospital's name."""

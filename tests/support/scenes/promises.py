@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from tests.support.bed.clock import Clock
-from tests.support.custodian import THREE, Committee, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import THREE, Committee
 
 __all__ = ["FIVE", "open_committee"]
 
@@ -16,11 +17,13 @@ FIVE = (("ch-1", "CH"), ("ch-2", "CH"), ("is-1", "IS"), ("jp-1", "JP"), ("no-1",
 
 
 @contextmanager
-def open_committee(folder: Path, size: int = 3, policy: KeyPolicy | None = None) -> Iterator[tuple[Committee, Clock]]:
+def open_committee(
+    folder: Path, size: int = 3, policy: KeyPolicy | None = None, *, found: Callable[..., Committee] = found_committee
+) -> Iterator[tuple[Committee, Clock]]:
     """ "2 of 3" or "3 of 5" custodians that serve, with epoch 1 of ``key-1``."""
     clock = Clock()
     members, threshold = (THREE, 2) if size == 3 else (FIVE, 3)
-    committee = build_committee(folder, members, {"at_least": threshold}, clock=clock)
+    committee = found(folder, members, {"at_least": threshold}, clock=clock)
     try:
         committee.open_all()
         committee.generate(policy=policy)
