@@ -7,10 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_core.operators.roster import RELEASE
-from tests.support.bed.cluster import ABOUT, connect, next_roster
-from tests.support.custodian import build_committee
-from tests.support.scenes.ceremony_scene import open_scene
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.committee import found_committee
 from tests.support.scenes.coordinator import Running
 
 FIVE = [("ch-1", "CH"), ("is-1", "IS"), ("no-1", "NO"), ("ch-2", "CH"), ("is-2", "IS")]
@@ -20,11 +18,8 @@ LIARS, CUT = ("no-1", "is-2"), "ch-2"
 @pytest.fixture
 async def five(tmp_path, monkeypatch):
     monkeypatch.setattr(Tending, "forever", AsyncMock())
-    async with open_scene(build_committee(tmp_path / "c", FIVE, {"at_least": 3}), tmp_path / "k") as made:
+    async with with_coordinator(found_committee(tmp_path / "c", FIVE, {"at_least": 3}), tmp_path / "k") as made:
         await made.generate()
-        async with connect(made) as client:
-            (await client.data_key("key-1", **ABOUT)).close()
-        await next_roster(made, oldest_release=RELEASE)
         await made.generate("key-2")
         yield made
 

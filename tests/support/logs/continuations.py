@@ -17,10 +17,10 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_protos.v1.coordinator_pb2 import Key
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import certificate_of
-from tests.support.custodian import build_committee
 from tests.support.renewing import renew
-from tests.support.scenes.changes import let_ledger_decide, owners_change, signed_statements
+from tests.support.scenes.changes import owners_change, signed_statements
 from tests.support.scenes.restoring import all_say
 from tests.support.scenes.transitions import (
     Clock,
@@ -39,8 +39,8 @@ GRANT = "ab" * 16
 
 @pytest.fixture
 def committee(tmp_path):
-    made = build_committee(tmp_path, clock=Clock())
-    let_ledger_decide(made)
+    made = found_committee(tmp_path, clock=Clock())
+    made.open_all()
     yield made
     made.close()
 

@@ -10,26 +10,23 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bull
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support.bed.clock import Clock
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import changes, gate
-from tests.support.vendor import bulletin
 
 DAY = 86400
 
 
 class Cluster:
-    """Custodian ch-1 after its cluster has got an id. Its first documents are from before that."""
+    """Custodian ch-1 of a new cluster with one key. Its admin accepts the operators' documents automatically."""
 
     def __init__(self, folder):
         self.clock = Clock()
-        self.committee = committee = build_committee(folder, clock=self.clock)
+        self.committee = committee = found_committee(folder, clock=self.clock)
         committee.open_all()
         committee.generate()
-        self.old_revocations = self.body_revoking("a" * 64)
-        committee.open("ch-1").bulletins.accept(self.signed(bulletin("revocations", self.old_revocations)))
-        changes.let_ledger_decide(committee)
         self.roster, self.node, self.versions = committee.roster, committee.nodes["ch-1"], 1
+        self.founding = {peek_bulletin(document).kind: document for document in committee.founding[1:]}
         self.review = DocumentReview(self.node.config)
         self.review.choose("automatic")
 
@@ -37,7 +34,9 @@ class Cluster:
         return sign_bulletin(made, [self.committee.operator.identity])
 
     def change(self, kind, body, after=None, **members):
+        """A signed document that replaces ``after``, or else the document with which the cluster was founded."""
         self.versions += 1
+        after = after or self.founding.get(kind)
         now, replaces = int(self.clock()), peek_bulletin(after).digest if after else ""
         made = Bulletin("demo", kind, self.versions, now, now + DAY, body, cluster_id=self.roster.cluster_id)
         return self.signed(replace(made, **{"replaces": replaces, **members}))

@@ -12,9 +12,9 @@ from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_runtime.rpc.changes import read_question
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.logs.missed_rosters import CORRUPT, DECEIVED
-from tests.support.scenes.changes import let_ledger_decide, signed_statements
+from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.transitions import next_roster, vouch
 
 
@@ -37,8 +37,8 @@ class Coordinator:
 @pytest.fixture
 def changed(tmp_path):
     """A committee, a profile from two rosters ago, and these two rosters."""
-    committee = build_committee(tmp_path)
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path)
+    committee.open_all()
     (tmp_path / "pinned.json").write_bytes(committee.roster_envelope)
     (tmp_path / "coordinator-key.pem").chmod(0o600)
     (tmp_path / "profile.toml").write_text(

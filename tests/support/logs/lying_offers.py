@@ -14,9 +14,9 @@ from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_protos.v1 import ledger_copies_pb2 as copies
-from tests.support.custodian import build_committee, new_roster
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import new_roster
 
 QUOTA = 100_000
 
@@ -25,10 +25,9 @@ class Scene:
     """The coordinator's own code and database. The custodian ``liar`` answers what the test sets."""
 
     def __init__(self, folder):
-        self.committee = build_committee(folder / "cluster")
-        new_roster(self.committee, oldest_release=RELEASE)
+        self.committee = found_committee(folder / "cluster")
         self.first = self.committee.roster_envelope
-        new_roster(self.committee, oldest_release=RELEASE)
+        new_roster(self.committee)
         self.roster, self.offers, self.statement = self.committee.roster, [], b""
         self.leaves, self.fetched, self.places = [], [], {}
         self.database = Database(make_engine(f"sqlite:///{folder}/db"))

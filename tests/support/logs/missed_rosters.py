@@ -5,9 +5,9 @@ import pytest
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question, Statement
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.logs.roster_decisions import later, withhold
-from tests.support.scenes.changes import let_ledger_decide, signed_statements
+from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.transitions import FIVE, Clock, add_witness, approve, asked, enter_offers, next_roster, vouch
 
 CORRUPT, DECEIVED = ("ch-1", "is-1"), "no-1"
@@ -15,16 +15,16 @@ CORRUPT, DECEIVED = ("ch-1", "is-1"), "no-1"
 
 @pytest.fixture
 def three(tmp_path):
-    committee = build_committee(tmp_path, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, clock=Clock())
+    committee.open_all()
     yield committee
     committee.close()
 
 
 @pytest.fixture
 def five(tmp_path):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    committee.open_all()
     yield committee
     committee.close()
 

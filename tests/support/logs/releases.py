@@ -7,18 +7,17 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support.bed.clock import Clock
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.logs.documents import Cluster
 from tests.support.scenes import gate
-from tests.support.scenes.changes import ask, let_ledger_decide
+from tests.support.scenes.changes import ask
 from tests.support.scenes.transitions import DAY, add_witness, next_roster, vouch
 
 
 def made(tmp_path, *how):
-    c = build_committee(tmp_path, *how, clock=Clock())
+    c = found_committee(tmp_path, *how, clock=Clock())
     c.open_all()
     c.generate()
-    let_ledger_decide(c)
     for node in c.nodes.values():
         DocumentReview(node.config).choose("automatic")
     return c

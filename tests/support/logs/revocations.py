@@ -14,10 +14,10 @@ from keyquorum_core.changes.owners import DataSetValue, ServiceValue
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from tests.support.bed.clock import START
+from tests.support.bed.clock import START, Clock
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import refused
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change
-from tests.support.scenes.promises import open_committee
+from tests.support.scenes.changes import ask, enter, owners_change
 
 FIRST, SECOND = "a" * 64, "b" * 64
 BOB = Delegation(name="bob", actions=("decrypt",), not_after=START + 3600, nonce="0" * 32, fingerprint="0" * 64)
@@ -84,9 +84,10 @@ def revoke(call, *arguments):
 
 @pytest.fixture
 def coordinator(tmp_path):
-    with open_committee(tmp_path) as (committee, _):
-        let_ledger_decide(committee)
-        yield Coordinator(committee)
+    committee = found_committee(tmp_path, clock=Clock())
+    committee.generate()
+    yield Coordinator(committee)
+    committee.close()
 
 
 def revoke_and_lift(coordinator):

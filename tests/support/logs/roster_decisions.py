@@ -7,9 +7,10 @@ import pytest
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import Operator, sign_roster
+from tests.support.bed.committee import found_committee
 from tests.support.custodian import build_committee, new_roster
 from tests.support.renewing import NEXT, copied, open_copy, prepared
-from tests.support.scenes.changes import let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import owners_change, show
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import (
     DAY,
@@ -27,8 +28,8 @@ CORRUPT, DECEIVED = ("is-1", "jp-1"), ("ch-1", "ch-2")
 
 @pytest.fixture
 def three(tmp_path):
-    committee = build_committee(tmp_path, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, clock=Clock())
+    committee.open_all()
     yield committee
     committee.close()
 
@@ -41,9 +42,11 @@ def older_five(tmp_path):
 
 
 @pytest.fixture
-def five(older_five):
-    let_ledger_decide(older_five)
-    return older_five
+def five(tmp_path):
+    committee = found_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    committee.open_all()
+    yield committee
+    committee.close()
 
 
 def later(committee, *logs):
