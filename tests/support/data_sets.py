@@ -25,7 +25,8 @@ from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
 from tests.support.bed.clock import START, Clock
-from tests.support.custodian import THREE, build_committee, save_keys
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import THREE, save_keys
 from tests.support.scenes import gate
 
 
@@ -60,8 +61,10 @@ FIVE = (*THREE, ("de-1", "DE"), ("se-1", "SE"))
 class Scene:
     """A hospital's data set, and jobs of alice."""
 
+    found = staticmethod(found_committee)
+
     def __init__(self, folder, custodians=FIVE, needed=3):
-        self.committee = build_committee(folder, custodians, {"at_least": needed}, clock=Clock())
+        self.committee = self.found(folder, custodians, {"at_least": needed}, clock=Clock())
         for name in self.committee.ids[7:]:  # a checkpoint has room for seven cosigners
             del self.committee.ledger.witnesses[name]
         self.hospital = save_keys(folder, "hospital", "owner")

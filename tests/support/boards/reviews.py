@@ -6,16 +6,13 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.ceremonies import refused
 from tests.support.data_sets import FIVE, Scene
-from tests.support.scenes.changes import enter, let_ledger_decide
-from tests.support.scenes.transitions import DAY, asked, enter_offers, vouch
+from tests.support.scenes.changes import enter
+from tests.support.scenes.transitions import DAY, asked
 
 
 @pytest.fixture
 def scene(tmp_path):
     made = Scene(tmp_path / "cluster", FIVE, 3)
-    let_ledger_decide(made.committee)
-    enter_offers(made.committee, *made.committee.ids)
-    vouch(made.committee)
     yield made
     made.committee.close()
 

@@ -1,27 +1,27 @@
 """Ceremonies that a single operator orders."""
 
+from contextlib import closing
+
 import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import PLAN_TYPE
 from keyquorum_core.crypto.signing import sign_many
+from tests.support.bed.clock import Clock
+from tests.support.bed.committee import change_roster, found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import save_keys
-from tests.support.scenes.changes import enter, let_ledger_decide, show
-from tests.support.scenes.promises import open_committee
-from tests.support.scenes.transitions import enter_offers, next_roster
+from tests.support.custodian import THREE, save_keys
+from tests.support.scenes.changes import enter
+from tests.support.scenes.transitions import FIVE
 
 
 def cluster(folder, size):
-    """The ledger decides, and two of two operators must sign."""
-    with open_committee(folder, size) as (c, _):
+    """Two of two operators must sign."""
+    custodians, needed = (THREE, 2) if size == 3 else (FIVE, 3)
+    with closing(found_committee(folder, custodians, {"at_least": needed}, clock=Clock())) as c:
+        c.generate()
         c.further_operators.append(save_keys(folder, "per", "operator"))
-        let_ledger_decide(c)
-        next_roster(c, operator_threshold=2)
-        for _ in range(2):
-            show(c)
-            enter_offers(c, *c.ids)
-        show(c)
+        change_roster(c, operator_threshold=2)
         finish(Make(c, c.plan("real")))
         finish(Make(c, c.plan("canary", policy=KeyPolicy(canary=True))))
         yield c

@@ -9,13 +9,12 @@ import pytest
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ceremonies.steps import Steps
 from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from tests.support.bed.cluster import ABOUT, connect, next_roster
-from tests.support.custodian import TWO_OF_THREE, build_committee
-from tests.support.scenes.ceremony_scene import open_scene
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import TWO_OF_THREE
 
 LIAR = "ch-1"
 NO = StateError(Reason.STATE, "no")
@@ -49,11 +48,9 @@ async def four(tmp_path, monkeypatch):
     """With "2 of 4", honest co-holders have all seeds."""
     monkeypatch.setattr(Tending, "forever", AsyncMock())
     names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE")]
-    async with open_scene(build_committee(tmp_path / "custodians", names, TWO_OF_THREE), tmp_path / "co") as scene:
+    committee = found_committee(tmp_path / "custodians", names, TWO_OF_THREE)
+    async with with_coordinator(committee, tmp_path / "coordinator") as scene:
         await scene.generate()
-        async with connect(scene) as client:
-            (await client.data_key("key-1", **ABOUT)).close()
-        await next_roster(scene, oldest_release=RELEASE)
         yield scene
 
 

@@ -8,18 +8,12 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee, custodian_command
+from tests.support.bed.clock import Clock
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import PASSPHRASE, THREE, Committee, custodian_command
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token
 
 ME = "ch-1"
-
-
-class Clock:
-    def __init__(self, now: int = 1_800_000_000) -> None:
-        self.now = now
-
-    def __call__(self) -> float:
-        return self.now
 
 
 @pytest.fixture
@@ -42,7 +36,7 @@ def committee(
     tmp_path: Path, token: SoftToken, clock: Clock, custodians: tuple[tuple[str, str], ...]
 ) -> Iterator[Committee]:
     """Epoch 1 was made before; then ``ME`` moved its seeds into the token, by the command."""
-    built = build_committee(tmp_path, custodians, {"at_least": 2}, clock=clock)
+    built = found_committee(tmp_path, custodians, {"at_least": 2}, clock=clock)
     built.generate(policy=KeyPolicy(retain_seconds=600))
     built.close()
     folder = built.directory(ME)

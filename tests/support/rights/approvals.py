@@ -9,11 +9,11 @@ from keyquorum_core.job import manifest
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_custodian.trust.owners import add_owner
-from tests.support import policies
 from tests.support.bed.clock import START
+from tests.support.bed.operator_changes import commit_policy
 from tests.support.custodian import THREE, save_keys
 from tests.support.data_sets import Scene as DataScene
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
+from tests.support.scenes.changes import enter, owners_change
 
 OPEN = {"description": "x", "data_sets": True, "development_hardware": True}
 
@@ -25,14 +25,14 @@ def compiled(**approvals):
 
 
 class Scene(DataScene):
+    _policy = ""
+
     def __init__(self, folder):
         super().__init__(folder, THREE, 2)
         self.folder, self.people = folder, {"alice": self.committee.owner.identity}
         for name in ("bob", "carol", "dave", "eve"):
             self.people[name] = save_keys(folder, name, "owner").identity
             self.add(name, name)
-        let_ledger_decide(self.committee)
-        self.node = self.committee.nodes["ch-1"]
         self.asker = Asker("alice", "", self.people["alice"].public)
 
     def add(self, name, keys_of):
@@ -40,8 +40,9 @@ class Scene(DataScene):
         add_owner(self.committee.directory("ch-1") / "owners", public.encode())
 
     def use(self, text):
-        engine = policies.engine(text)
-        self.node.policy._documents.engine = lambda: engine
+        if text != self._policy:
+            commit_policy(self.committee, text)
+        self._policy = text
 
     def decision(self, name, scope, signer=None, **members):
         signer = self.people[signer or name]

@@ -10,35 +10,24 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.encoding.members import write_members
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from tests.support.bed.clock import START
 from tests.support.custodian import THREE
 from tests.support.data_sets import Scene as DataScene
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import ask, enter, owners_change, show
 
 
 class Scene(DataScene):
-    """A cluster of "2 of 3" that was upgraded after the hospital had made two grants, and revoked the second."""
+    """A cluster of "2 of 3" in which the hospital lists and withdraws its grants."""
 
     def __init__(self, folder):
         super().__init__(folder, THREE, 2)
         self.first, self.second, self.third = self.committee.ids
-        self.old, self.old_revoked = self.grant(), self.grant()
-        self.revoke_as_before(self.old_revoked)
-        let_ledger_decide(self.committee)
-        self.reopened()
         self.who = {"owner": "hospital", "identity": self.hospital.identity.public}
 
     def reopened(self):
         self.node = self.committee.nodes["ch-1"]
         self.evidence = self.committee.evidence(self.worker, Identity.generate())
-
-    def revoke_as_before(self, grant):
-        signed = GrantRevocation("demo", "hospital", Grant.peek(grant).id).sign(self.hospital.identity)
-        for node in self.committee.nodes.values():
-            node.revoked_grants.add(signed, START)
 
     def new_grant(self, **limits):
         return self.grant(to_identity=self.committee.owner.identity.public.fingerprint, listed=True, **limits)

@@ -6,14 +6,14 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import Description, make_header
-from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service
-from keyquorum_custodian.keys.seeds import _sealing_keys
 from keyquorum_local.layout import SERVICES
 from tests.support import policies
-from tests.support.bed.clock import START, Clock
-from tests.support.custodian import build_committee
+from tests.support.bed.clock import Clock
+from tests.support.bed.committee import found_committee
+from tests.support.bed.operator_changes import commit_policy
+from tests.support.data_sets import sealing_key_of
 from tests.support.scenes.gate import signed
 from tests.support.vendor import CREATED_AT, MEASUREMENT, development_chip, development_vendor, inventory_json
 
@@ -23,27 +23,23 @@ OTHER_CHIP = development_vendor().chip(now=CREATED_AT)
 class Scene:
     """One custodian, and an agent with its keys."""
 
+    found = staticmethod(found_committee)
+
     def __init__(self, folder):
         machines = [*inventory_json()["machines"], inventory_json(OTHER_CHIP)["machines"][0] | {"name": "zrh-2"}]
         self.clock = Clock()
-        self.committee = committee = build_committee(folder, clock=self.clock, inventory={"machines": machines})
+        self.committee = committee = self.found(folder, clock=self.clock, inventory={"machines": machines})
         committee.open_all()
         committee.generate(policy=KeyPolicy(lease_seconds=300, reattest_seconds=100))
         self.node, self.owner = committee.nodes["ch-1"], committee.owner.identity
         self.keys = RecipientKey.generate(), Identity.generate()
-        self.decide_by(policies.ALLOW_ALL + SERVICES, 2)
-        keys = {}
-        for node in committee.nodes.values():
-            keys |= _sealing_keys(node.epochs.active("key-1", 1), None, keep=False)
-        to = SealingKey("key-1", 1, 0, (), True, self.node.roster, [keys[at].public for at in sorted(keys)], b"")
+        self.decide_by(policies.ALLOW_ALL + SERVICES)
         about = Description("demo", "alice", self.owner.public, "service", "internal", layout="job")
-        self.header = make_header(about, os.urandom(32), to, self.owner)
+        self.header = make_header(about, os.urandom(32), sealing_key_of(committee), self.owner)
         self.envelope = self.service()
 
-    def decide_by(self, text, version):
-        signers = [self.committee.operator.identity]
-        bundle = policies.bundle(signers, custodians=["ch-1"], text=text, version=version, issued_at=START - 1)
-        self.node.bulletins.accept(bundle)
+    def decide_by(self, cedar):
+        commit_policy(self.committee, cedar)
 
     def service(self, measurement=MEASUREMENT, listed=False, **changes):
         service = Service(name="model", machines=({"sev-snp.measurement": measurement.hex()},), listed=listed)

@@ -24,13 +24,13 @@ from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.workloads import audience
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.support import policies
 from tests.support.bed.clock import START
+from tests.support.bed.operator_changes import commit_policy
 from tests.support.custodian import THREE
 from tests.support.data_sets import SECRET
 from tests.support.data_sets import Scene as DataScene
 from tests.support.fakes.fake_issuer import SUBJECT, Issuer
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
+from tests.support.scenes.changes import enter, owners_change
 
 NOW = START
 
@@ -40,9 +40,6 @@ class Team(DataScene):
 
     def __init__(self, folder):
         super().__init__(folder, THREE, 2)
-        let_ledger_decide(self.committee)
-        self.node = self.committee.nodes["ch-1"]
-        self.evidence = self.committee.evidence(self.worker, Identity.generate())
         self.cluster_id = self.committee.roster.cluster_id
         self.who = {"owner": "hospital", "identity": self.hospital.identity.public}
         self.alice = self.acting(self.committee.owner.identity, "alice")
@@ -127,8 +124,7 @@ class Team(DataScene):
         assert self.node.gate.release(request).custodian == "ch-1"
 
     def decide_by(self, cedar):
-        engine = policies.engine(cedar)
-        self.node.policy._documents.engine = lambda: engine
+        commit_policy(self.committee, cedar)
 
     def takes(self, signer, value):
         content = owners_change(self.committee, signer, value)

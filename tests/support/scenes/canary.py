@@ -19,7 +19,8 @@ from keyquorum_core.release.protocol import Leaf, open_share
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support.bed.clock import Clock
-from tests.support.custodian import Committee, build_committee, save_keys
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import Committee, save_keys
 
 FIVE = (("ch-1", "CH"), ("ch-2", "CH"), ("is-1", "IS"), ("jp-1", "JP"), ("no-1", "NO"))
 CANARY, REAL = "canary", "canary-not"
@@ -37,7 +38,7 @@ class CanaryScene:
     @classmethod
     def build(cls, folder: Path, *, real_time: bool = False) -> CanaryScene:
         clock: Callable[[], float] = time.time if real_time else Clock()
-        committee = build_committee(folder, FIVE, {"at_least": 3}, clock=clock)
+        committee = found_committee(folder, FIVE, {"at_least": 3}, clock=clock)
         drill = save_keys(folder, "drill", "owner")
         for name in committee.ids:
             public = (folder / "drill.pub.json").read_bytes()

@@ -12,12 +12,16 @@ from keyquorum_coordinator.drills.engine import Drills, Event
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC, load_drill_key
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import DrillReport
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.trust.owners import add_owner
-from tests.support.custodian import Committee, build_committee
+from tests.support.bed.cluster import enter_roster
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import Committee
 from tests.support.scenes.ceremony_scene import CeremonyScene
 from tests.support.vendor import known_rsa_keys
 
@@ -64,20 +68,28 @@ def drill_documents(committee: Committee, keys: LoadedKeys, version: int = 1) ->
     now = int(time.time())
     entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "a drill", "at": now}
 
-    def signed(number: int, **body: object) -> bytes:
+    def signed(number: int, replaces: str, **body: object) -> bytes:
         members = {"revoked": [], "lifted": [], **body}
-        bulletin = Bulletin(committee.cluster, REVOCATIONS.name, number, now - 5, now + 3600, members)
+        place = {"cluster_id": committee.roster.cluster_id, "replaces": replaces}
+        bulletin = Bulletin(committee.cluster, REVOCATIONS.name, number, now - 5, now + 3600, members, **place)
         return sign_bulletin(bulletin, [committee.operator.identity])
 
-    return signed(version, revoked=[entry]), signed(version + 1, lifted=[entry])
+    newest = next(iter(committee.nodes.values())).changes.newest(Topic(REVOCATIONS.name))
+    revocation = signed(version, newest.digest if newest else "", revoked=[entry])
+    return revocation, signed(version + 1, name_of(revocation).digest, lifted=[entry])
 
 
 @asynccontextmanager
 async def open_drills(folder: Path) -> AsyncIterator[DrillScene]:
-    committee = build_committee(folder / "committee", FIVE, {"at_least": 3})
+    committee = found_committee(folder / "committee", FIVE, {"at_least": 3})
+    documents = committee.founding
     scene = DrillScene(committee, folder / "coordinator")
     await scene.start()
     try:
+        await enter_roster(scene)
+        config = scene.running.config
+        for document in (*documents, (config.directory / config.bulletins / "policy.json").read_bytes()):
+            await scene.running.server.changes.enter(document)
         await scene.equip()
         with known_rsa_keys():
             yield scene

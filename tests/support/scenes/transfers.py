@@ -30,11 +30,12 @@ from keyquorum_local.layout import SERVICES
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support import policies
 from tests.support.bed.clock import START
+from tests.support.bed.operator_changes import commit_policy
 from tests.support.ceremonies import Make
 from tests.support.custodian import THREE
 from tests.support.data_sets import Scene as DataScene
 from tests.support.data_sets import key_request, sealing_key_of
-from tests.support.scenes.changes import acceptance, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import acceptance, enter, owners_change, show
 from tests.support.scenes.transitions import approve, asked, continue_log, vouch, withhold_decisions
 
 PERIOD = 100
@@ -55,9 +56,8 @@ class Scene(DataScene):
                 text = file.read().replace("waiting_period = 604800", f"waiting_period = {PERIOD}")
                 file.truncate(file.seek(0))
                 file.write(text)
-        signers, text = [committee.operator.identity], policies.ALLOW_ALL + SERVICES
-        self.node.bulletins.accept(policies.bundle(signers, custodians=["ch-1"], text=text, version=2, issued_at=START))
-        let_ledger_decide(committee)
+        self.restart()
+        commit_policy(committee, policies.ALLOW_ALL + SERVICES)
         self.generate("key-2", recoverable=True)
         self.recoverable = self.sealed(to=sealing_key_of(committee, "key-2"), name="scans")
         self.heir = replace(self.bob, name="hospital")
