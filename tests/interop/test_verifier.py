@@ -17,7 +17,7 @@ from tests.support.machines import lan
 from tests.support.outside.programs import PATIENCE, environment, program, until
 from tests.support.outside.verifier import ROOT, verifier
 from tests.support.processes.scheduling import other_worker
-from tests.support.scenes.changes import let_ledger_decide, signed_statements
+from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
 from tests.support.scenes.promises import open_committee
 
@@ -116,7 +116,6 @@ def test_it_verifies_the_ledger_and_refuses_a_changed_copy(audit, tmp_path):
 
 def test_a_roster_needs_a_quorum_that_states_its_decision(verifier, tmp_path):
     with open_committee(tmp_path, 3) as (c, _):
-        let_ledger_decide(c)
         true, other = (signed_statements(c, each) for each in (QUESTION, Question("0" * 32)))
     served, (first, second, _) = TestLog(World(), c.ledger._leaves), c.ids
     served.files |= {"checkpoint": c.ledger.cosigned().encode(), f"decided/{first}": true[first]}

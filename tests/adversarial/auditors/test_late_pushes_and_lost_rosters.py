@@ -3,26 +3,21 @@
 from dataclasses import replace
 
 import pytest
-from sqlalchemy import update
 
 from keyquorum.data import push_pull
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
 from keyquorum.jobs.services import methods
-from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.roster import RELEASE, sign_roster
-from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene
+from keyquorum_core.operators.roster import sign_roster
+from tests.support.bed.cluster import connect, fails, next_roster, running_cluster, scene
 from tests.support.custodian import new_roster, save_keys
 from tests.support.keys.held_requests import hold, rotate
-from tests.support.keys.older_cluster import older
 from tests.support.restores.data import _destroy, backed_up
 from tests.support.rights.services import folder
 from tests.support.rights.stored_data import announced, seal
 
-__all__ = ["announced", "folder", "older", "running_cluster", "scene"]
+__all__ = ["announced", "folder", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -49,56 +44,6 @@ async def test_a_held_push_notices_the_end_of_its_epoch(scene, tmp_path, monkeyp
         else:
             await client.data_push(file)
             assert "which is retired" in caplog.text
-
-
-async def deny_erasure(older, claimed):
-    await _destroy(older, 1)
-    await next_roster(older, oldest_release=RELEASE)
-    lie = update(KeyRow).filter_by(epoch=1).values(state=claimed)
-    await older.running.server.database.write(lambda session: session.execute(lie))
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("claimed", ["retired", "active"])
-async def test_an_erasure_from_before_the_upgrade_cannot_be_denied(older, tmp_path, announced, claimed):
-    async with connect(older) as client:
-        file = seal(older, await client.key_export("key-1"), tmp_path)
-    if claimed == "retired":
-        await rotate(older)
-    await deny_erasure(older, claimed)
-    async with connect(older) as client:
-        assert (await client.key("key-1", epoch=1)).state != "active"
-        await fails(Reason.NO_QUORUM, client.data_push(file))
-    assert not announced
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("envelope", ["stranger", "padded"])
-async def test_a_spoiled_envelope_in_the_ledger_hides_no_roster(older, monkeypatch, envelope):
-    restore, honest = backed_up(older), Changes.append
-
-    async def append(self, content, *given, **named):
-        if b"keyquorum.roster.v3" in content:
-            content = spoiled.setdefault(
-                0,
-                sign_roster(older.committee.roster, [Identity.generate()])
-                if envelope == "stranger"
-                else content + b" " * (7 << 20),
-            )
-        return await honest(self, content, *given, **named)
-
-    spoiled = {}
-    with monkeypatch.context() as patch:
-        patch.setattr(Changes, "append", append)
-        await next_roster(older, oldest_release=RELEASE)
-    assert older.committee.nodes["ch-1"].changes.content(older.committee.roster.digest) == spoiled[0]
-    await rotate(older)
-    await next_roster(older)
-    await restore()
-    await older.running.server.tending.look()
-    async with connect(older) as client:
-        with await client.data_key("key-1", **ABOUT) as key:
-            assert key.epoch == 2
 
 
 async def test_a_service_sends_no_wheels_under_an_ended_epoch(scene, folder, monkeypatch, announced):

@@ -9,13 +9,13 @@ from keyquorum.admin.audit.watch import EventKind, Monitor, Watching, WatchState
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum_coordinator.ledger.decided_rosters import QUESTION
 from keyquorum_custodian.server.calls.statements import state
-from tests.support.logs.roster_decisions import CORRUPT, DECEIVED, five, later, older_five, split
+from tests.support.logs.roster_decisions import CORRUPT, DECEIVED, five, later, split
 from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
 from tests.support.scenes.transitions import DAY, serving, vouch
 from tests.support.two_faced import TwoFaced
 
-__all__ = ["five", "older_five"]
+__all__ = ["five"]
 pytestmark = pytest.mark.slow
 
 

@@ -16,23 +16,20 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import peek_manifest
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.release.protocol import Leaf, open_share
 from tests.support.agents import describe
+from tests.support.bed.committee import found_committee
 from tests.support.client_world import job_folder
-from tests.support.custodian import build_committee
 from tests.support.data_sets import FIVE, key_request, sealing_key_of
-from tests.support.scenes import gate, transitions
+from tests.support.scenes import gate
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    committee = build_committee(tmp_path_factory.mktemp("cluster"), FIVE, {"at_least": 3}, quota=2)
+    committee = found_committee(tmp_path_factory.mktemp("cluster"), FIVE, {"at_least": 3}, quota=2)
     committee.open_all()
     committee.generate()
     to = sealing_key_of(committee)
-    transitions.next_roster(committee, oldest_release=RELEASE)
-    transitions.vouch(committee)
     yield committee, to
     committee.close()
 

@@ -17,9 +17,9 @@ from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_custodian.server.calls.statements import state
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.logs.roster_decisions import CORRUPT, DECEIVED, later, split
-from tests.support.scenes.changes import ask, let_ledger_decide, signed_statements
+from tests.support.scenes.changes import ask, signed_statements
 from tests.support.scenes.ledger_world import TestLog, World
 from tests.support.scenes.transitions import DAY, FIVE, Clock
 from tests.support.two_faced import TwoFaced
@@ -31,11 +31,10 @@ pytestmark = pytest.mark.slow
 def test_a_new_witness_proves_no_fork(tmp_path, capsys):
     clock = Clock()
     clock.now = int(time.time()) - 3 * (DAY + 1)
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=clock)
+    committee = found_committee(tmp_path, FIVE, {"at_least": 3}, clock=clock)
     try:
         committee.open_all()
         committee.generate()
-        let_ledger_decide(committee)
         previous, public = committee.roster_envelope, committee.ledger
         hidden, coordinator = split(committee), TwoFaced(committee, CORRUPT)
         for _ in range(3):

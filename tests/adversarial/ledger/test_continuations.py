@@ -18,8 +18,6 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.continuation import Continuation, continue_from
 from keyquorum_core.leaves.types import Run
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
-from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.decide.collateral import appointment_in
@@ -30,7 +28,8 @@ from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest
 from tests.support import ceremonies
-from tests.support.custodian import build_committee, new_roster
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import new_roster
 from tests.support.keys.drills import following
 from tests.support.ledger import MemoryLog
 from tests.support.logs.continuations import (
@@ -42,7 +41,7 @@ from tests.support.logs.continuations import (
     revoke,
     withdrawal,
 )
-from tests.support.scenes.changes import ask, let_ledger_decide, owners_change
+from tests.support.scenes.changes import ask, owners_change
 from tests.support.scenes.transitions import (
     DAY,
     FIVE,
@@ -494,8 +493,8 @@ def test_a_later_custodian_does_not_trust_the_date_of_the_roster_that_named_the_
 
 def test_a_custodian_that_follows_first_does_not_count_runs_again(tmp_path):
     """The other four still decide runs in the old log. With two corrupt ones, it would be a quorum for more."""
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    committee.open_all()
     old, (first, *others) = committee.ledger, committee.ids
     behind = {name: committee.nodes.pop(name) for name in others}
     signer = LogSigner.generate(f"{old.signer.origin}-2")
@@ -538,39 +537,6 @@ def test_a_custodian_that_follows_first_does_not_count_runs_again(tmp_path):
     committee.close()
 
 
-def test_a_custodian_offers_its_old_revocations_again_if_a_new_log_has_made_them_void(committee):
-    owner, node = committee.owner, committee.nodes["ch-1"]
-    withhold_decisions(committee)
-    for grant in ("cd" * 16, GRANT):
-        node.revoked_grants.add(GrantRevocation("demo", owner.name, grant).sign(owner.identity), 1)
-        enter_offers(committee, "ch-1")
-        vouch(committee)
-    contents = committee.ledger.contents
-    *_, one, two = lists = [index for index, each in contents.items() if name_of(each).topic.kind == "old-revocations"]
-    continue_log(committee, last(committee.ledger), [*(each for each in contents if each not in lists), two, one])
-    vouch(committee)
-    for node in committee.nodes.values():
-        approve(node, "continuation")
-    vouch(committee)
-    committee.clock.now += 10
-    enter_offers(committee, "ch-1")
-    vouch(committee)
-    assert all(node.changes.decided(revoked(owner.name, GRANT)) for node in committee.nodes.values())
-
-
-def test_a_later_custodian_notices_a_continuation_from_before_the_upgrade(tmp_path):
-    committee = build_committee(tmp_path, clock=Clock())
-    now, identity = committee.clock.now, committee.owner.identity.public.fingerprint
-    grant = Grant("ab" * 32, "alice", now, now + DAY, GRANT, runs=1, to_identity=identity)
-    committee.ledger.fill(1)
-    continue_log(committee, last(committee.ledger), [], late_by=7200)
-    let_ledger_decide(committee)
-    next_roster(committee, add=("se-1", "SE"))
-    vouch(committee)
-    ceremonies.refused(Reason.GRANT, committee.nodes["se-1"].reader.runs.require_left, grant, "a" * 26, "2" * 64)
-    committee.close()
-
-
 @pytest.mark.quick
 def test_a_change_that_only_one_custodian_has_read_must_be_in_the_new_log(committee):
     old = committee.ledger
@@ -583,8 +549,8 @@ def test_a_change_that_only_one_custodian_has_read_must_be_in_the_new_log(commit
 
 
 def test_only_all_remaining_custodians_decide_a_continuation(tmp_path):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    committee.open_all()
     continue_log(committee, last(committee.ledger), committee.ledger.contents)
     four = committee.ids[:4]
     vouch(committee, four)

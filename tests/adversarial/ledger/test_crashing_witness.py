@@ -17,9 +17,11 @@ from keyquorum_custodian.operator import ledger_alarms
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_status
-from tests.support.custodian import Committee, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import Committee
 from tests.support.faults.mortal import MortalCustodian
 from tests.support.ledger import update_message
+from tests.support.logs.forks import rival_update
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +56,7 @@ class Mortal(MortalCustodian):
 
 @pytest.fixture
 async def mortal(tmp_path: Path) -> AsyncIterator[Mortal]:
-    committee = build_committee(tmp_path)
+    committee = found_committee(tmp_path)
     committee.generate()
     committee.close()
     custodian = Mortal(committee)
@@ -69,19 +71,20 @@ def reason(answer: pb.ReleaseAnswer) -> Reason | None:
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("when", ["before", "after"])
-async def test_killed_while_it_accepts_a_checkpoint(mortal: Mortal, when: str) -> None:
-    committee = mortal.committee
+@pytest.mark.parametrize("write", [1, 2], ids=["the checkpoint", "its entries"])
+async def test_killed_while_it_accepts_a_checkpoint(mortal: Mortal, write: int, when: str) -> None:
+    committee, size = mortal.committee, mortal.committee.ledger.size
     message = committee.message(ME, committee.owner_request())
-    await mortal.start(1, when)
+    await mortal.start(write, when)
     with pytest.raises(UnavailableError):
         await mortal.ask(message)
     mortal.wait_for_death()
     await mortal.start()
-    assert await mortal.size() == (1 if when == "after" else 0)
+    assert await mortal.size() == (size if (write, when) == (1, "before") else size + 1)
     assert reason(await mortal.ask(message)) is None
     second = committee.message(ME, committee.owner_request())
     assert reason(await mortal.ask(second)) is None
-    assert await mortal.size() == 2
+    assert await mortal.size() == size + 2
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
@@ -90,7 +93,7 @@ async def test_killed_while_it_cosigns_it_has_signed_nothing_that_it_does_not_re
 ) -> None:
     ledger = mortal.committee.ledger
     ledger.fill(3)
-    update = update_message(ledger.update(0))
+    update = update_message(ledger.update(ledger.size - 3))
     update.cosign = True
     await mortal.start(1, when)
     with pytest.raises(UnavailableError):
@@ -99,16 +102,15 @@ async def test_killed_while_it_cosigns_it_has_signed_nothing_that_it_does_not_re
     await mortal.start()
     answer = await mortal.ask(pb.ReleaseRequest(request_id="w", update=update))
     assert answer.cosignatures.count(b"\n") == 2
-    assert await mortal.size() == 3
+    assert await mortal.size() == ledger.size
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
 async def test_killed_while_it_keeps_the_proof_of_a_fork(mortal: Mortal, when: str) -> None:
     committee = mortal.committee
+    fork = pb.ReleaseRequest(request_id="f", update=update_message(rival_update(committee.ledger)))
     honest = committee.message(ME, committee.owner_request())
-    fork = pb.ReleaseRequest(request_id="f", update=update_message(committee.ledger.fork(0).update(1)))
-    await mortal.start(3, when)  # after the commits of the checkpoint and of the release
-    assert reason(await mortal.ask(honest)) is None
+    await mortal.start(1, when)
     with pytest.raises(UnavailableError):
         await mortal.ask(fork)
     mortal.wait_for_death()
@@ -127,10 +129,9 @@ async def test_killed_while_it_keeps_the_proof_of_a_fork(mortal: Mortal, when: s
 async def test_killed_while_its_operator_clears_an_alarm(mortal: Mortal, when: str) -> None:
     committee = mortal.committee
     directory = committee.directory(ME)
+    fork = pb.ReleaseRequest(request_id="f", update=update_message(rival_update(committee.ledger)))
     honest = committee.message(ME, committee.owner_request())
-    fork = pb.ReleaseRequest(request_id="f", update=update_message(committee.ledger.fork(0).update(1)))
-    await mortal.start(4, when)
-    assert reason(await mortal.ask(honest)) is None
+    await mortal.start(2, when)  # after the commit of the alarm
     assert reason(await mortal.ask(fork)) is Reason.LEDGER_FORK
     with pytest.raises(UnavailableError):
         await ledger_alarms.clear(directory, 1, "looked into it")

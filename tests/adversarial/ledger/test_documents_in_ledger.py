@@ -1,26 +1,23 @@
 """A custodian takes the operators' documents from the ledger, whatever the coordinator delays or brings along."""
 
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum.admin.operators import revocations
 from keyquorum.admin.operators.lineage import Lineage
 from keyquorum.admin.operators.revocations import successor
-from keyquorum.cluster.changes import Reading
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
-from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.trust.bulletins import Source
-from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
 from tests.support import ceremonies
+from tests.support.bed.direct_client import DirectConnection, profile_of
 from tests.support.logs.continuations import leave_out_last_change
 from tests.support.logs.documents import DAY, Cluster, cluster
 from tests.support.scenes import changes, gate
-from tests.support.scenes.transitions import next_roster, vouch, withhold_decisions
+from tests.support.scenes.transitions import withhold_decisions
 from tests.support.vendor import bulletin, inventory_json, reference_json
 
 __all__ = ["cluster"]
@@ -62,12 +59,6 @@ def test_a_revocation_applies_at_its_leaf_and_its_lift_once_decided(cluster):
     assert cluster.ask() is Reason.REVOKED
     cluster.decide()
     assert cluster.ask() is None
-
-
-def test_a_revocation_in_the_old_format_outlasts_a_change_that_omits_it(cluster):
-    cluster.enter(change := cluster.change("revocations", cluster.body_revoking("b" * 64)))
-    assert {subject for _, subject in cluster.node.withdrawn.current().revoked} == {"a" * 64, "b" * 64}
-    assert cluster.held_back() == {peek_bulletin(change).digest}
 
 
 STRICTER_HARDWARE = pytest.mark.parametrize(
@@ -136,6 +127,7 @@ def test_a_rollback_that_names_an_old_predecessor_counts_neither_in_the_ledger_n
 @pytest.mark.quick
 @pytest.mark.parametrize("kind", ["inventory", "revocations"])
 def test_documents_of_a_pilot_with_the_same_name_and_operators_are_refused(cluster, kind):
+    cluster.enter(cluster.change("revocations", cluster.body_revoking("a" * 64)))
     body = inventory_json() if kind == "inventory" else cluster.body_revoking(lifted=["a" * 64])
     pilots, bulletins = cluster.change(kind, body, cluster_id="0" * 64), cluster.node.bulletins
     before = bulletins.digest(kind)
@@ -253,83 +245,26 @@ def test_a_lift_in_a_refused_list_does_not_undo_a_revocation_in_force():
     assert {subject for _, subject in Revocations.read(made).revoked} == {"a" * 64, "b" * 64, "c" * 64}
 
 
-def joined_later(cluster, name):
-    """The check of a custodian that has read the same ledger, but has no memory of the time before it."""
-    node = cluster.committee.nodes[name]
-    return OlderList(node.changes, node.bulletins, node.keystore, node.restore_state, served_before=False).require_known
-
-
-@pytest.mark.quick
-def test_a_new_custodian_waits_until_it_knows_what_the_operators_revoked_before_the_upgrade(cluster):
+async def test_a_replaced_or_withheld_list_is_not_called_in_force(cluster, caplog):
     committee = cluster.committee
-
-    def offers(name):
-        return [content for each in committee.nodes[name].changes.offers for content in each()]
-
-    changes.enter(committee, *offers("ch-1"), *offers("is-1"))
-    ceremonies.refused(Reason.STALE, joined_later(cluster, "no-1"))  # ch-1 has a list
-    changes.enter(committee, *offers("no-1"), names=["no-1"], cosigners=["is-1", "no-1"])
-    ceremonies.refused(Reason.STALE, joined_later(cluster, "no-1"))
-    changes.show(committee)
-    joined_later(cluster, "no-1")()  # a quorum never got it, so that revocation was never complete
-
-
-@pytest.mark.quick
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("first_change", ["keeps the old entry", "omits it"])
-def test_a_new_custodian_releases_once_a_quorum_has_accepted_the_revocations_as_a_change(cluster, first_change):
-    committee, old = cluster.committee, cluster.signed(bulletin("revocations", cluster.old_revocations))
-    for name in ("is-1", "no-1"):
-        committee.nodes[name].bulletins.accept(old)
-    next_roster(committee, add=("se-1", "SE"))
-    vouch(committee)
-    kept = ["a" * 64] if first_change == "keeps the old entry" else []
-    changes.enter(committee, cluster.change("revocations", cluster.body_revoking(*kept, "b" * 64)))
-    new = committee.nodes["se-1"]
-    ceremonies.refused(Reason.STALE, new.withdrawn.current)
-    offers = [content for node in committee.nodes.values() for each in node.changes.offers for content in each()]
-    changes.enter(committee, *offers)
-    if not kept:
-        ceremonies.refused(Reason.STALE, new.withdrawn.current)
-        complete = cluster.change("revocations", cluster.body_revoking("a" * 64, "b" * 64))
-        new.bulletins.accept(complete)  # its own operator helps
-    assert {subject for _, subject in new.withdrawn.current().revoked} == {"a" * 64, "b" * 64}
-
-
-async def test_a_replaced_or_withheld_list_is_not_called_in_force(cluster, monkeypatch, caplog):
-    committee, answering = cluster.committee, [None]
     first = cluster.change("revocations", cluster.body_revoking("a" * 64, "b" * 64))
     lift = cluster.change("revocations", cluster.body_revoking("a" * 64, lifted=["b" * 64]), after=first)
-    changes.enter(committee, first, lift)
-
-    async def ask(topics, asked, contents=False):
-        return Reading(changes.ask(committee, topics, asked, names=answering[0]), {})
-
-    async def hand_in(content, topics, restricts):
-        digest = peek_bulletin(content).digest
-        return digest, await ask(topics, [digest])
-
-    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=ask, hand_in=hand_in))
-    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=first)))
-    profile = Mock(roster=committee.roster, cluster="demo")
+    committee.commit(first, lift)
+    connection, profile = DirectConnection(committee), profile_of(committee)
+    connection.shown_revocations = first
     with pytest.raises(gate.KeyquorumError, match="a later change has replaced it"):
         await revocations.hand_over(connection, profile, first)
-    answering[0] = []
+    connection.names = []
     held = await revocations.fetch(connection, profile)
     assert "no quorum of custodians says" in caplog.text
     assert not held.is_confirmed
 
 
-async def test_a_list_without_an_id_is_not_confirmed(cluster, monkeypatch):
-    async def ask(topics, asked, contents=False):
-        return Reading(changes.ask(cluster.committee, topics, asked), {})
-
-    pilots = cluster.signed(bulletin("revocations", cluster.body_revoking("b" * 64), 7))
-    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=ask))
-    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=pilots)))
-    profile = Mock(roster=cluster.committee.roster, cluster="demo")
-    held = await revocations.fetch(connection, profile)
-    assert not held.is_confirmed
+async def test_a_list_without_an_id_is_ignored(cluster, caplog):
+    connection, profile = DirectConnection(cluster.committee), profile_of(cluster.committee)
+    connection.shown_revocations = pilots = cluster.signed(bulletin("revocations", cluster.body_revoking("b" * 64), 7))
+    assert (await revocations.fetch(connection, profile)).document is None
+    assert "the revocations of another cluster" in caplog.text
     with pytest.raises(gate.KeyquorumError, match="has no cluster id"):
         await revocations.hand_over(connection, profile, pilots)
 
@@ -338,21 +273,14 @@ async def test_a_list_without_an_id_is_not_confirmed(cluster, monkeypatch):
 @pytest.mark.parametrize(
     "case", ["an old lift", "a new lift", "a lift by hand", "an undecided lift", "a list between", "no earlier list"]
 )
-async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cluster, monkeypatch, case):
+async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cluster, case):
     committee, (a, b, c) = cluster.committee, (each * 64 for each in "abc")
 
-    async def ask(topics, asked, contents=False):
-        return Reading(changes.ask(committee, topics, asked), {})
-
     def enter_undecided(content):
-        committee.ledger.enter(content)
+        if content not in committee.ledger.contents.values():
+            committee.ledger.enter(content)
         for node in committee.nodes.values():
             node.witness.update(committee.ledger.update(node.witness.size))
-
-    async def hand_in(content, topics, restricts):
-        enter_undecided(content)
-        digest = peek_bulletin(content).digest
-        return digest, await ask(topics, [digest])
 
     first = cluster.change("revocations", cluster.body_revoking(a, b))
     changes.enter(committee, first)
@@ -360,9 +288,9 @@ async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cl
     enter_undecided(last)
     if case != "an undecided lift":
         changes.show(committee)
-    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=ask, hand_in=hand_in))
-    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=last)))
-    profile = Mock(roster=committee.roster, cluster="demo")
+    connection, profile = DirectConnection(committee), profile_of(committee)
+    connection.enter = enter_undecided
+    connection.shown_revocations = last
     before = None if case == "no earlier list" else await revocations.fetch(connection, profile)
     body = cluster.body_revoking(c, lifted=[a, b]) if case == "a new lift" else cluster.body_revoking(a, c, lifted=[b])
     if case == "a lift by hand":  # it ends a revocation that only an admin has installed, once it is decided

@@ -13,7 +13,6 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.offload import at_once
-from keyquorum_custodian.server.calls import description
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support import ceremonies
 from tests.support.ceremonies import Destroy, Make, certificate_of, refused
@@ -27,17 +26,10 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize(("before", "read_by"), [("entered", "one"), ("entered", "all"), ("imported", "one")])
-def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_out(committee, before, read_by):
+@pytest.mark.parametrize("read_by", ["one", "all"])
+def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_out(committee, read_by):
     """The new log takes only a successor of its own newest epoch, and a custodian keeps the later one."""
-    number = 1
-    if before == "entered":
-        number = 2
-        enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
-    else:
-        enter_offers(committee, *committee.ids)
-        vouch(committee)
-    earlier = certificate_of(committee, "key-1", number)[1]
+    earlier = certificate_of(committee, "key-1", 1)[1]
     old, in_log = committee.ledger, earlier.digest
     changes = dict(old.contents)
     withhold_decisions(committee)
@@ -53,7 +45,7 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     vouch(committee)
     assert shown(committee, earlier) == ("unconfirmed" if read_by == "all" else "active")
 
-    make = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=number + 2, certificate=in_log)
+    make = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=3, certificate=in_log)
     seat = committee.nodes["ch-1"].ceremonies._seat
     for reason, changed, signers in (
         (Reason.CEREMONY, {}, []),
@@ -67,25 +59,13 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     vouch(committee)
     topic = key_topic("key-1")
     assert ask(committee, [topic]).decided(topic).digest == peek_certificate(make.certificate).digest
-    assert {epochs(committee, name)[-1] for name in committee.ids} == {(number + 2, "active")}
+    assert {epochs(committee, name)[-1] for name in committee.ids} == {(3, "active")}
 
-    back = dataclasses.replace(make.plan, epoch=number + 3, ceremony_id="cd" * 16)
+    back = dataclasses.replace(make.plan, epoch=4, ceremony_id="cd" * 16)
     refused(Reason.CEREMONY, at_once, check_making(seat, back, ["olga"]))
     assert shown(committee, peek_certificate(make.certificate)) == "active"
     continue_with(committee, committee.ledger.contents)
     assert shown(committee, peek_certificate(make.certificate)) == "active"
-
-
-def test_an_imported_epoch_takes_no_new_work_if_its_successor_was_left_out(committee):
-    enter_offers(committee, *committee.ids)
-    vouch(committee)
-    imported, changes = certificate_of(committee, "key-1", 1)[1], dict(committee.ledger.contents)
-    assert shown(committee, imported) == "active"
-    withhold_decisions(committee)
-    committee.ledger.enter(Make.rotate(committee, "key-1").confirm().certificate)
-    vouch(committee)
-    continue_with(committee, changes)
-    assert shown(committee, imported) == "unconfirmed"
 
 
 def test_the_certificate_of_a_ceremony_that_was_given_up_does_not_replace_a_later_epoch(committee):
@@ -125,17 +105,6 @@ def test_a_consent_to_an_erasure_does_not_name_a_notice_that_was_left_out(due, r
         enter(due, lost)
     enter(due, erasure)
     assert epochs(due)[0] == (1, "retired" if registers else "destroyed")
-
-
-def test_a_custodian_lists_an_imported_epoch_that_it_lacks_if_the_import_was_left_out(committee):
-    changes = dict(committee.ledger.contents)
-    withhold_decisions(committee)
-    enter_offers(committee, *committee.ids)
-    vouch(committee)
-    continue_with(committee, changes)
-    node = committee.nodes["ch-1"]
-    node.epochs.remove("key-1", 1)
-    assert description._lacking(node) == ["key-1/1"]
 
 
 def test_a_custodian_takes_its_consent_back_again_if_its_kept_cancellation_is_not_offered(committee):

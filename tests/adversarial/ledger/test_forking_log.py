@@ -21,7 +21,8 @@ from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
-from tests.support.custodian import Committee, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import Committee
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.releases_made import release_count
 
@@ -33,7 +34,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 def committee(tmp_path: Path, clock: Clock) -> Iterator[Committee]:
-    built = build_committee(tmp_path, clock=clock)
+    built = found_committee(tmp_path, clock=clock)
     built.open_all()
     built.generate()
     built.owner_request()  # an honest release before, so that everybody has seen something of the log
@@ -110,11 +111,12 @@ class ReplaysAnOldCheckpoint(Attack):
     refusal = Reason.LEDGER_CONFLICT
 
     def send(self, request: ReleaseRequest) -> ReleaseRequest:
+        seen = self.log.size
         self.log.fill(9)
         self.log.bring(*(node.witness for node in self.committee.nodes.values()))
-        past = self.log.fork(3)
+        past = self.log.fork(seen + 2)
         inclusion = past.append(request.leaf)
-        return dataclasses.replace(request, inclusion=inclusion, update=past.update(1))
+        return dataclasses.replace(request, inclusion=inclusion, update=past.update(seen))
 
 
 class InflatesTheSize(Attack):

@@ -28,22 +28,20 @@ from keyquorum_core.revocations import Revocation
 from keyquorum_custodian.backup.create import write_backup
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.trust.owners import add_owner, load_operators
-from keyquorum_runtime.joining.dialogue import introduce
 from keyquorum_runtime.joining.differences import differences
-from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
-from tests.support.board import PASSPHRASE, Scene, command
+from tests.support.board import PASSPHRASE, command
 from tests.support.boards.founded import (
     DAY,
     OPERATORS,
     agree,
-    both_rosters,
     founded,
     key_of,
     owners_at,
     scene,
     stated_by,
 )
+from tests.support.boards.thresholds import require_three_signatures
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
@@ -293,7 +291,6 @@ def test_a_machine_is_not_called_revoked_while_one_of_its_ids_is_only_proposed(s
 
 
 @pytest.mark.sampled(1)
-@both_rosters
 @pytest.mark.parametrize("withheld", ["bob", "alice"])
 def test_a_review_shows_a_returning_owner_whatever_the_board_withholds(scene, withheld):
     scene.deliver("ch-1").choose("review")
@@ -316,7 +313,6 @@ def test_a_review_shows_a_returning_owner_whatever_the_board_withholds(scene, wi
 
 
 @pytest.mark.sampled(1)
-@both_rosters
 @pytest.mark.parametrize("between", ["the board shows it", "the board hides it"])
 def test_a_review_shows_what_a_list_that_it_never_approved_has_changed(scene, between):
     """Against the list before it, the last one only adds bob."""
@@ -374,7 +370,6 @@ def test_a_removed_owner_that_repeats_join_is_told_how_to_return(scene):
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
 def test_a_full_disk_is_reported_and_not_taken_for_a_bad_owner(scene, monkeypatch):
     def full(*_, **__):
         raise UnavailableError(Reason.STORAGE, "the disk is full")
@@ -389,24 +384,15 @@ def test_the_board_alone_adds_no_owner(scene):
     assert owners_at(scene) == ["alice", "mallory"]
 
 
-@both_rosters
 def test_owners_are_refused_when_the_list_has_expired(scene):
     members = scene.board.register.accepted[MEMBERS]
-    brief = replace(members.content, version=2, expires_at=int(time.time()) + DAY)
-    brief = replace(brief, replaces=members.digest) if members.cluster_id else brief
+    brief = replace(members.content, version=2, expires_at=int(time.time()) + DAY, replaces=members.digest)
     scene.board.learn(sign_bulletin(brief, [key_of(scene, "olga"), key_of(scene, "per")]))
     scene.deliver("ch-1")
     assert owners_at(scene) == ["alice", "mallory"]
     with scene.custodian("ch-1", clock=lambda: brief.expires_at) as node:
         refused(Reason.EXPIRED, node.owners.identity, "mallory")
         assert any("the members expired" in each for each in node.warnings())
-
-
-def require_three_signatures(scene):
-    scene.inbox("per").sign(scene.board.register.accepted[MEMBERS].digest)
-    scene.deliver("ch-1")
-    file = scene.root / "ch-1/custodian.toml"
-    file.write_text(re.sub(r"(?m)^bulletin_threshold.*", "bulletin_threshold = 3", file.read_text()))
 
 
 @pytest.mark.quick
@@ -419,8 +405,6 @@ def test_the_board_installs_no_roster_with_fewer_operators_than_the_custodian_re
     assert (scene.root / "ch-1/roster.json").read_bytes() == installed
 
 
-@pytest.mark.sampled(1)
-@both_rosters
 def test_members_need_the_custodians_own_threshold(scene):
     require_three_signatures(scene)
     (item,) = agree(scene, owners=["alice", "bob", "mallory"], classifications=["research", "medical"])
@@ -431,8 +415,6 @@ def test_members_need_the_custodians_own_threshold(scene):
     assert owners_at(scene) == ["alice", "bob", "mallory"]
 
 
-@pytest.mark.sampled(1)
-@both_rosters
 def test_fewer_signatures_do_not_give_an_owners_name_to_other_keys(scene):
     require_three_signatures(scene)
     scene.join("owner", "alice", folder="twin")
@@ -449,8 +431,6 @@ def test_fewer_signatures_do_not_give_an_owners_name_to_other_keys(scene):
         assert node.owners.all()["alice"] == twin
 
 
-@pytest.mark.sampled(1)
-@both_rosters
 def test_members_with_fewer_signatures_do_not_count_as_a_file_either(scene):
     require_three_signatures(scene)
     (item,) = agree(scene, owners=["alice", "bob", "mallory"], classifications=["research", "medical"])
@@ -463,23 +443,6 @@ def test_members_with_fewer_signatures_do_not_count_as_a_file_either(scene):
     assert not accepts_the_file()
     scene.inbox("quinn").sign(item.digest)
     assert accepts_the_file()
-
-
-def test_owner_files_of_release_0_2_come_under_the_list(founded, tmp_path):
-    with Scene(shutil.copytree(founded / "older", tmp_path / "scene")).serving() as scene:
-        folder, memory = scene.root / "ch-1", JoiningStore(scene.root / "ch-1")
-        added = {}
-        for file in (folder / "owners").iterdir():
-            owner = json.loads(file.read_text())
-            added[owner.pop("request")] = owner["name"]
-            file.write_text(json.dumps(owner))
-        members = folder / "bulletins/members.json"
-        memory.note(owners=json.dumps(added).encode(), members=members.read_bytes(), **{"added owners": b""})
-        members.unlink()
-        (folder / "owners/mallory.json").unlink()  # the custodian's own operator has removed this one
-        scene.deliver("ch-1")
-        with scene.custodian("ch-1") as node:
-            assert node.owners.all().keys() == node.owners.requests().keys() == {"alice", "drill"}
 
 
 @pytest.mark.sampled(1)
@@ -562,8 +525,6 @@ def with_keys_of_alice(scene):
     return false
 
 
-@pytest.mark.sampled(2)
-@both_rosters
 @pytest.mark.parametrize("others", [("alice", "mallory"), ("mallory",)], ids=["at once", "in its place"])
 def test_no_operator_signs_a_second_name_for_an_identity(scene, others):
     false = with_keys_of_alice(scene)
@@ -573,8 +534,6 @@ def test_no_operator_signs_a_second_name_for_an_identity(scene, others):
     assert not scene.board.register.proposals
 
 
-@pytest.mark.sampled(1)
-@both_rosters
 def test_a_list_that_has_an_identity_under_two_names_still_serves_and_changes(scene, monkeypatch):
     owners = scene.words("alice", "mallory") | {"bob": with_keys_of_alice(scene).words}
     with monkeypatch.context() as release_2:
@@ -627,22 +586,6 @@ def test_a_pilots_collateral_signer_is_refused(scene, cluster_id):
         refused(Reason.BULLETIN, open_bundle, bundle(cluster_id), Signers.of(roster), now)
 
 
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
-def test_the_roster_that_names_a_release_brings_every_document_into_the_ledger(scene):
-    now, signers = int(time.time()), [key_of(scene, "olga"), key_of(scene, "per")]
-    body = {"lifted": [], "revoked": [{"at": now, "reason": "left", "subject": "a" * 64, "target": "owner"}]}
-    scene.deliver("de-1")
-    with scene.custodian("de-1"):  # a custodian that never ran before the upgrade would wait for the others' word
-        scene.board.learn(sign_bulletin(Bulletin("demo", "revocations", 1, now, now + 100 * DAY, body), signers))
-    items = agree(scene, classifications=["research", "medical"], oldest_release="0.3")
-    assert {each.kind for each in items} == {"roster", "policy", "revocations", MEMBERS}
-    JoiningStore(scene.root / "de-1").trust(scene.request("olga"))
-    scene.deliver("de-1")
-    with scene.custodian("de-1") as node:
-        assert node.withdrawn.current().find("owner", "a" * 64)
-        assert node.owners.all().keys() == {"alice", "drill", "mallory"}
-
-
 # -- signing without the inbox -----------------------------------------------------------------------------------------
 
 
@@ -682,24 +625,6 @@ def test_changes_are_shown_in_words_and_ordinary_units():
 
 
 # -- what only looks as if it were in force ----------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
-def test_a_custodian_that_joins_with_the_upgrade_takes_no_document_without_an_id(scene):
-    now, signers = int(time.time()) - 3600, [key_of(scene, "olga"), key_of(scene, "per")]
-    older = sign_bulletin(Bulletin("demo", "revocations", 1, now, now + DAY, {"lifted": [], "revoked": []}), signers)
-    scene.join("custodian", "jp-1")
-    introduce(Member(scene.root / "jp-1"), scene.inbox("olga").words)
-    scene.board.lie = lambda items: [*items, older]
-    waiting = Member(scene.root / "jp-1")
-    waiting.look()
-    waiting.learn()
-    scene.board.lie = list
-    custodians = scene.words("ch-1", "de-1", "is-1", "jp-1")
-    agree(scene, oldest_release="0.3", custodians=custodians, classifications=["research", "medical"])
-    scene.deliver("jp-1")
-    with scene.custodian("jp-1") as node:
-        refused(Reason.STALE, node.withdrawn.current)
 
 
 def test_a_proposed_revocation_is_not_called_done(scene, monkeypatch):

@@ -19,7 +19,7 @@ from keyquorum_core.changes.statement import Question, TopicState
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1 import ledger_copies_pb2 as copies
 from keyquorum_runtime.rpc.changes import question_message
@@ -114,7 +114,7 @@ async def test_clients_never_get_a_reported_roster_with_false_signatures(scene):
 async def test_clients_get_neither_invented_rosters_nor_padded_copies(scene, coordinator_is_behind):
     committee, real = scene.committee, {scene.roster.digest: scene.committee.roster_envelope}
     for _ in range(2):
-        new_roster(committee, oldest_release=RELEASE)
+        new_roster(committee)
         real[committee.roster.digest] = committee.roster_envelope
     if not coordinator_is_behind:
         scene.fanout.roster = committee.roster

@@ -10,50 +10,17 @@ from keyquorum.admin.operators.revocations import successor
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
-from tests.support.boards.founded import agree, founded, key_of, scene
+from tests.support.boards.founded import DAY, founded, key_of, scene
+from tests.support.boards.old_lifts import THIEF, Lists
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
 pytestmark = pytest.mark.slow
 
 
-THIEF, DAY = "a" * 64, 86400
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("scene", ["ledger", "older"], indirect=True)
 def test_an_earlier_lift_does_not_end_a_revocation_that_the_ledger_lacks(scene):
-    now, signers = int(time.time()), [key_of(scene, "olga"), key_of(scene, "per")]
-    upgrades = not scene.board.register.roster.cluster_id
-
-    def revoke(previous, subject, days_ago=0, *, lift=False, enter=True):
-        at, lineage = now - days_ago * DAY, Lineage(scene.board.register.roster.cluster_id, previous)
-        entry = Revocation("owner", subject, "a reason", at)
-        made, envelope = successor(
-            previous, "demo", entry, lift=lift, now=at, expires_at=now + DAY, signers=signers, lineage=lineage
-        )
-        if enter and made.cluster_id:
-            scene.enter(envelope)
-        else:  # in release 0.2, or by hand while the coordinator refuses the list
-            with scene.custodian("ch-1") as node:
-                node.bulletins.accept(envelope)
-        return made
-
-    def revoked():
-        with scene.custodian("ch-1") as node:
-            return {subject for _, subject in node.withdrawn.current().revoked}, node.warnings()
-
-    lifted = revoke(revoke(None, THIEF, 3), THIEF, 2, lift=True)
-    revoke(lifted, THIEF, 1, enter=False)
-    if upgrades:
-        agree(scene, classifications=["research", "medical"], oldest_release="0.3")
-        scene.deliver("ch-1")
-    last = revoke(revoke(lifted, "b" * 64), "c" * 64)  # their differences do not mention the thief
-    subjects, warnings = revoked()
-    assert subjects == {THIEF, "b" * 64, "c" * 64}
-    assert any("was lifted before" in each for each in warnings)
-    revoke(revoke(last, THIEF), THIEF, lift=True)  # operators who mean it can still lift it
-    assert revoked()[0] == {"b" * 64, "c" * 64}
+    lists = Lists(scene)
+    lists.require_that_only_a_new_lift_counts(lists.lift_and_revoke_in_secret())
 
 
 @pytest.mark.quick

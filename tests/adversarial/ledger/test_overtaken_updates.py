@@ -9,21 +9,25 @@ import pytest
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_custodian.ledger.witness import Tail
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 
 pytestmark = pytest.mark.slow
 
 
 def update(log, old, size):
     """What a coordinator sends that believes the custodian to be at ``old``."""
-    return replace(log.update(old, size=size), tail=Tail(old, tuple(log._leaves[old:size])))
+    return replace(
+        log.update(old, size=size), tail=Tail(old, tuple(log._leaves[old:size]), tuple(log.contents.values()))
+    )
 
 
 @pytest.fixture
 def scene(tmp_path):
     """A witness that has read 6 of the log's 12 leaves."""
-    committee = build_committee(tmp_path)
-    witness, log = committee.open("ch-1").witness, committee.ledger
+    committee = found_committee(tmp_path)
+    witness, log = committee.open("ch-1", shown=False).witness, committee.ledger
+    for content in committee.founding:
+        log.enter(content)
     log.fill(12 - log.size)
     witness.update(update(log, 0, 2))
     witness.update(update(log, 2, 6))

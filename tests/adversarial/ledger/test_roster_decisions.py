@@ -10,29 +10,27 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE, operators_file
+from keyquorum_core.operators.roster import operators_file
 from keyquorum_core.operators.succession import own_signatures
 from keyquorum_custodian.ledger.witness import CosignedNote
 from keyquorum_custodian.server.calls.description import Description
-from tests.support.custodian import build_committee
 from tests.support.logs.roster_decisions import (
     CORRUPT,
     DECEIVED,
     five,
     later,
-    older_five,
     split,
     three,
     with_new_operator,
     withdrawal,
     withhold,
 )
+from tests.support.logs.witnesses import reopen
 from tests.support.renewing import NEXT, copied, open_copy, prepared
-from tests.support.scenes.changes import ask, let_ledger_decide
+from tests.support.scenes.changes import ask
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import (
     DAY,
-    Clock,
     add_witness,
     approve,
     asked,
@@ -44,16 +42,14 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-__all__ = ["five", "older_five", "three"]
+__all__ = ["five", "three"]
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("upgrade", [False, True], ids=["a later roster", "the first one with an oldest release"])
-def test_a_withheld_roster_with_a_witness_gives_no_second_history(older_five, upgrade):
-    committee = older_five
-    committee.open_all() if upgrade else let_ledger_decide(committee)
-    hidden = split(committee, oldest_release=RELEASE)
+def test_a_withheld_roster_with_a_witness_gives_no_second_history(five):
+    committee = five
+    hidden = split(committee)
     for _ in range(2):
         later(committee, hidden, committee.ledger)
         vouch(committee, DECEIVED, CORRUPT, hidden)
@@ -217,18 +213,12 @@ def test_an_old_cosignature_decides_nothing(three):
     assert not knowing_decided(three, change)
 
 
-def test_the_decision_time_survives_a_restart_and_an_upgrade(older_five):
-    older_five.open_all()
-    next_roster(older_five, oldest_release=RELEASE, entered=False)
-    assert serving(older_five) == set(older_five.ids)
-    later(older_five)
-    assert not serving(older_five)
-    older_five.ledger.enter(older_five.roster_envelope)
-    vouch(older_five)
-    older_five.close()
-    for name in older_five.ids:
-        older_five.open(name, shown=False)
-    assert serving(older_five) == set(older_five.ids)
+def test_the_decision_time_survives_a_restart(three):
+    later(three)
+    vouch(three)
+    three.close()
+    reopen(three)
+    assert serving(three) == set(three.ids)
 
 
 def test_a_custodian_that_starts_from_an_older_copy_says_so_and_catches_up(three):
@@ -281,17 +271,6 @@ def test_a_custodian_does_not_ask_to_install_a_roster_with_which_it_could_not_st
     assert not asked(node, "roster")
 
 
-def test_the_old_voters_alone_do_not_decide_a_custodians_first_roster(older_five):
-    """Four of five decide under the old rule. The new one needs all five."""
-    older_five.open_all()
-    next_roster(older_five, oldest_release=RELEASE, rule={"at_least": 4})
-    vouch(older_five, older_five.ids[:4])
-    assert not knowing_decided(older_five, older_five.roster_envelope)
-    assert any("it needs the cosignatures of" in each for each in older_five.nodes["ch-1"].warnings())
-    vouch(older_five)
-    assert knowing_decided(older_five, older_five.roster_envelope) == set(older_five.ids)
-
-
 def test_a_custodian_offers_the_signatures_that_the_coordinators_copy_lacks(three):
     roster, envelope = with_new_operator(three)
     short, folder = own_signatures(envelope, three.roster), three.directory("ch-1")
@@ -307,19 +286,14 @@ def test_a_custodian_offers_the_signatures_that_the_coordinators_copy_lacks(thre
     assert three.nodes["ch-1"].changes.roster == roster
 
 
-def test_a_custodian_that_joins_after_a_continuation_does_not_count_runs_from_zero(tmp_path):
-    committee = build_committee(tmp_path, clock=Clock())
-    try:
-        let_ledger_decide(committee)
-        now, identity = committee.clock.now, committee.owner.identity.public.fingerprint
-        grant = Grant("ab" * 32, "alice", now, now + 86400, "cd" * 16, runs=1, to_identity=identity)
-        committee.nodes["ch-1"].reader.runs.require_left(grant, "a" * 26, "2" * 64)
-        committee.clock.now += 7200
-        continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
-        vouch(committee)
-        next_roster(committee, add=("se-1", "SE"))
-        vouch(committee)
-        with pytest.raises(KeyquorumError, match="older than this ledger"):
-            committee.nodes["se-1"].reader.runs.require_left(grant, "a" * 26, "2" * 64)
-    finally:
-        committee.close()
+def test_a_custodian_that_joins_after_a_continuation_does_not_count_runs_from_zero(three):
+    now, identity = three.clock.now, three.owner.identity.public.fingerprint
+    grant = Grant("ab" * 32, "alice", now, now + 86400, "cd" * 16, runs=1, to_identity=identity)
+    three.nodes["ch-1"].reader.runs.require_left(grant, "a" * 26, "2" * 64)
+    three.clock.now += 7200
+    continue_log(three, three.ledger.checkpoint().checkpoint, three.ledger.contents)
+    vouch(three)
+    next_roster(three, add=("se-1", "SE"))
+    vouch(three)
+    with pytest.raises(KeyquorumError, match="older than this ledger"):
+        three.nodes["se-1"].reader.runs.require_left(grant, "a" * 26, "2" * 64)

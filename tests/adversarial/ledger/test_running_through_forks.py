@@ -7,7 +7,7 @@ import pytest
 from keyquorum_core.changes.owners import CipherValue, Withdrawal
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.rights.service_gate import Scene
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
+from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transitions import DAY, approve, continue_log, vouch, withhold_decisions
 
@@ -17,7 +17,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def scene(tmp_path):
     made = Scene(tmp_path)
-    let_ledger_decide(made.committee)
     yield made
     made.committee.close()
 

@@ -17,10 +17,11 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import Sponsor, sponsor_words
-from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
 from keyquorum_runtime.tls.certificates import self_signed
+from tests.support.bed.committee import found_committee
 from tests.support.boards.former_operators import OLGA, PER, QUINN, following, new_keys, with_keys
-from tests.support.custodian import PASSPHRASE, build_committee
+from tests.support.custodian import PASSPHRASE
 
 pytestmark = pytest.mark.slow
 
@@ -34,13 +35,13 @@ def operators(*names):
 
 @pytest.fixture
 def committee(tmp_path):
-    return build_committee(tmp_path)
+    return found_committee(tmp_path)
 
 
 @pytest.fixture
 def first(committee):
     """One of olga and per is enough."""
-    return replace(committee.roster, oldest_release=RELEASE, operators=operators("olga", "per"))
+    return replace(committee.roster, operators=operators("olga", "per"))
 
 
 # -- joining -----------------------------------------------------------------------------------------------------------

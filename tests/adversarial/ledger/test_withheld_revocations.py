@@ -1,6 +1,6 @@
-"""Tests a coordinator that withholds the operators' revocations, or passes on something else (G2).
+"""Tests a coordinator that withholds the operators' revocations (G2).
 
-Each twin talks to a real custodian process over mTLS, as the coordinator that the roster names. The operator has the
+It talks to a real custodian process over mTLS, as the coordinator that the roster names. The operator has the
 signed document as a file. Whatever the coordinator does, everything that the document lists is refused from then on.
 """
 
@@ -8,46 +8,45 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import grpc.aio
 import pytest
 
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
+from tests.support.bed.committee import found_committee
 from tests.support.custodian import (
     Committee,
     CustodianProcess,
-    build_committee,
     custodian_command,
     start_custodian_process,
 )
-from tests.support.vendor import bulletin, reference_json
+from tests.support.vendor import bulletin
 
 pytestmark = pytest.mark.slow
 
 NAME = "ch-1"
 
 
-def document(committee: Committee, version: int, *jobs: str, signer: Identity | None = None) -> bytes:
+def document(committee: Committee, version: int) -> bytes:
     owner = {
         "target": "owner",
         "subject": committee.owner.identity.public.fingerprint,
         "reason": "left the project",
         "at": 1_800_000_000,
     }
-    entries = [owner, *({**owner, "target": "job", "subject": job} for job in jobs)]
-    made = bulletin("revocations", {"revoked": entries if version > 1 else [], "lifted": []}, version)
-    return sign_bulletin(made, [signer or committee.operator.identity])
+    made = bulletin("revocations", {"revoked": [owner], "lifted": []}, version)
+    return sign_bulletin(replace(made, cluster_id=committee.roster.cluster_id), [committee.operator.identity])
 
 
 @pytest.fixture(scope="module")
 def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
-    built = build_committee(tmp_path_factory.mktemp("withheld"))
+    built = found_committee(tmp_path_factory.mktemp("withheld"))
     built.generate()
     built.close()
     yield built
@@ -102,33 +101,19 @@ async def refused(coordinator: Coordinator, envelope: bytes) -> Reason:
     return caught.value.reason
 
 
-async def test_a_coordinator_that_relays_something_else_or_nothing(
+async def test_a_coordinator_that_withholds_a_list_cannot_keep_it_from_an_admin(
     committee: Committee, process: CustodianProcess, tmp_path: Path
 ) -> None:
     coordinator = Coordinator(committee, process)
     assert await coordinator.release() is None
-    # It never relays: the custodian's admin takes the document in by itself.
+    # The list is not in the ledger, so the custodian's admin installs it.
     accepted = take(committee, tmp_path, 2)
     assert (accepted["kind"], accepted["version"], accepted["accepted"]) == ("revocations", 2, True)
     error = await coordinator.release()
     assert error is not None
     assert (error.reason, error.details["check"]) == (Reason.REVOKED, "revocation")
-    # It relays the previous version, a forged one, one with an extra entry, or a document of another kind.
-    assert await refused(coordinator, document(committee, 1)) is Reason.ROLLBACK
-    stranger = Identity.generate()
-    assert await refused(coordinator, document(committee, 3, signer=stranger)) is Reason.SIGNATURE
-    envelope = json.loads(document(committee, 3))
-    envelope["payload"] = json.loads(document(committee, 3, "a" * 26))["payload"]
-    assert await refused(coordinator, json.dumps(envelope).encode()) is Reason.SIGNATURE
-    other = sign_bulletin(bulletin("reference-values", reference_json(), 9), [committee.operator.identity])
-    assert await refused(coordinator, other) is Reason.BULLETIN
-    assert await refused(coordinator, b"{}") is Reason.MALFORMED
-    again = await coordinator.release()
-    assert again is not None
-    assert again.reason is Reason.REVOKED
-    # It may relay the genuine document, even twice.
-    assert (await coordinator.relay(document(committee, 2)))[0] == 2
-    assert (await coordinator.relay(document(committee, 2)))[0] == 2
+    # Only the ledger brings a list. A relayed one could be a lift that the ledger has rejected.
+    assert await refused(coordinator, document(committee, 3)) is Reason.ROSTER
 
 
 async def test_killed_after_accepting_it_still_refuses_and_one_that_is_down_takes_it_at_its_start(

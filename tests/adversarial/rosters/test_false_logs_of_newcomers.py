@@ -2,40 +2,25 @@
 
 from contextlib import suppress
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import REVOCATIONS
-from tests.support.ceremonies import Make, refused
+from tests.support.ceremonies import Make
 from tests.support.custodian import new_roster
 from tests.support.keys.epochs import committee, epochs
-from tests.support.logs import continuations as test_refused_logs
 from tests.support.logs.continuations import continue_real_log, last, show_false_log
 from tests.support.logs.documents import cluster
 from tests.support.scenes.restoring import back_up_without_changes, wreck_and_restore
-from tests.support.scenes.transitions import approve, continue_log, enter_offers, next_roster, serving, vouch
+from tests.support.scenes.transitions import approve, continue_log, next_roster, serving, vouch
+from tests.support.vendor import inventory_json
 
 __all__ = ["cluster", "committee"]
 pytestmark = pytest.mark.slow
-
-
-def test_a_restored_custodian_keeps_no_import_of_replaced_keys(committee, monkeypatch):
-    c, before = committee, dict(committee.ledger.contents)
-    enter_offers(c, *c.ids)
-    monkeypatch.setattr(test_refused_logs, "certificate_of", lambda *_: (b"", SimpleNamespace(digest="f" * 64)))
-    lists = test_refused_logs.false_lists(c, 1)
-    wreck_and_restore(c, "ch-1", back_up_without_changes(c, "ch-1"))
-    real = show_false_log(c, before, lists)
-    approve(c.nodes["ch-1"], "restore")
-    node = continue_real_log(c, real, monkeypatch)
-    node.older_epochs.require_confirmed(node.epochs.active("key-1", 1))
-    assert not node.decisions.warnings()
 
 
 @pytest.mark.sampled(1)
@@ -62,22 +47,23 @@ def test_a_new_custodian_keeps_only_the_revocations_of_present_operators(cluster
     assert bool(node.bulletins.known(REVOCATIONS).upcoming) is (signer == "present")
 
 
-@pytest.mark.quick
-def test_a_false_log_puts_no_withheld_document_in_force_at_a_restored_custodian(cluster, monkeypatch):
-    c, before = cluster.committee, dict(cluster.committee.ledger.contents)
-    body = peek_bulletin(cluster.node.bulletins.last_envelope(REFERENCE_VALUES)).body
-    withheld = cluster.change(REFERENCE_VALUES.name, body)
+def test_a_withheld_document_from_a_false_log_brings_back_no_machine_at_a_restored_custodian(cluster, monkeypatch):
+    c, without = cluster.committee, inventory_json()
+    without["machines"][0]["hardware"].update({"sev-snp": ["02" * 64]})
+    cluster.enter(removal := cluster.change("inventory", without))
+    before, withheld = dict(c.ledger.contents), cluster.change("inventory", inventory_json(), after=removal)
     wreck_and_restore(c, "ch-1", back_up_without_changes(c, "ch-1"))
     real = show_false_log(c, before, [withheld])
     approve(node := c.nodes["ch-1"], "restore")
     with suppress(KeyquorumError):
         node.restoration.vouch(node.restoration.challenge()[0], [], [withheld])
-    node = continue_real_log(c, real, monkeypatch)
-    assert node.changes.index_of(peek_bulletin(withheld).digest) is None
-    refused(Reason.LEDGER_UNWITNESSED, node.bulletins.get, REFERENCE_VALUES)
-    c.ledger.enter(cluster.change(REFERENCE_VALUES.name, body))
-    vouch(c)
-    node.bulletins.get(REFERENCE_VALUES)
+    assert node.bulletins.digest("inventory") == peek_bulletin(withheld).digest
+    cluster.node = continue_real_log(c, real, monkeypatch)
+    assert cluster.ask() is None
+    assert cluster.ask(worker=True) is not None
+    cluster.review.choose("automatic")
+    cluster.enter(cluster.change("inventory", inventory_json(), after=removal))
+    assert cluster.ask(worker=True) is None
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -24,9 +24,8 @@ from tests.support.bed.cluster import (
 from tests.support.client_world import job_folder
 from tests.support.keys.held_requests import end, rekey, renew
 from tests.support.keys.invented_epochs import EarlierQuorum, agents_config
-from tests.support.keys.older_cluster import older
 
-__all__ = ["older", "running_cluster", "scene"]
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -88,10 +87,10 @@ async def test_a_job_goes_on_with_the_custodians_that_remain(scene, tmp_path, mo
         assert len(made.custodians) == 2
 
 
-async def test_an_agent_takes_no_lease_after_the_end_of_its_roster(older, tmp_path):
-    committee, certificate = older.committee, (await older.running.server.ceremonies.key("key-1", 1)).certificate
+async def test_an_agent_takes_no_lease_after_the_end_of_its_roster(scene, tmp_path):
+    committee, certificate = scene.committee, (await scene.running.server.ceremonies.key("key-1", 1)).certificate
     thieves = EarlierQuorum(committee, certificate, committee.roster, Identity.generate())
-    agent = Leasing(agents_config(older, tmp_path / "agent"), "agent-1")
+    agent = Leasing(agents_config(scene, tmp_path / "agent"), "agent-1")
 
     def delayed(*given, **named):
         agent._rosters._clock = lambda: committee.roster.expires_at

@@ -17,12 +17,12 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import sign_roster
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
-from tests.support.custodian import build_committee, new_roster
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import new_roster
 from tests.support.logs.lying_answers import Coordinator, Echoing
 from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, others, restart_with, settle
 from tests.support.logs.roster_decisions import withdrawal
 from tests.support.scenes.ceremony_scene import refusal
-from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.transitions import FIVE, Clock, add_witness, approve, continue_log, knowing_decided, vouch
 
 __all__ = ["running_cluster", "scene"]
@@ -32,8 +32,8 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def added_by_both(tmp_path):
     """Two rosters of version 2 add no-1, which decides the lost one. The other one continues the ledger."""
-    committee = build_committee(tmp_path, (*FIVE[:4], ("se-1", "SE")), {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, (*FIVE[:4], ("se-1", "SE")), {"at_least": 3}, clock=Clock())
+    committee.open_all()
     first, envelope, old = committee.roster, committee.roster_envelope, committee.ledger
     changes = sorted(old.contents)
     committee.close()

@@ -11,7 +11,7 @@ from keyquorum_core.crypto.signing import peek_payload, sign_many
 from keyquorum_core.errors import Reason
 from tests.support.ceremonies import Make, approve, refused
 from tests.support.custodian import save_keys
-from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.scenes.changes import enter, show
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import asked, next_roster
 
@@ -24,7 +24,6 @@ WEAK = KeyPolicy(recoverable=True, retain_seconds=0)
 def committee(tmp_path):
     """Two operators must sign."""
     with open_committee(tmp_path) as (made, _):
-        let_ledger_decide(made)
         made.further_operators.append(save_keys(tmp_path, "per", "operator"))
         next_roster(made, operator_threshold=2)
         show(made)

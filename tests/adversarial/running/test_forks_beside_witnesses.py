@@ -1,11 +1,14 @@
 """A roster is decided without a custodian, and the old voters then keep that custodian in a fork."""
 
+from dataclasses import replace
+
 import pytest
 
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.operators.roster import RELEASE
-from tests.support.custodian import build_committee, new_roster
+from keyquorum_core.operators.roster import sign_roster
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import new_roster
 from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, outcome, restart_with, three
 from tests.support.logs.roster_decisions import later, withdrawal
 from tests.support.renewing import NEXT, prepared
@@ -13,8 +16,6 @@ from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import (
     Clock,
     add_witness,
-    approve,
-    asked,
     enter_offers,
     knowing_decided,
     next_roster,
@@ -163,20 +164,14 @@ def test_a_grown_committee_has_one_history_when_the_attacker_moves(three):
 @pytest.fixture
 def young(tmp_path):
     """A committee of three whose ledger has had a witness from its start."""
-    committee = build_committee(tmp_path, clock=Clock(), with_log=False)
-    committee.open_all()
-    log_key = committee.ledger.signer.keys
-    next_roster(committee, witnesses=(add_witness(committee),), log_key=log_key, oldest_release=RELEASE)
+    committee = found_committee(tmp_path, clock=Clock())
+    committee.roster = replace(committee.roster, independent=(add_witness(committee),), witnesses_needed=1)
+    committee.roster_envelope = sign_roster(committee.roster, [committee.operator.identity])
+    committee.ledger.enter(committee.roster_envelope)
+    restart_with(committee, committee.ids, committee.roster_envelope)
     vouch(committee, keys=["w1"])
     yield committee
     committee.close()
-
-
-def confirm_upgrade(committee):
-    """The newcomers' admins confirm what is true: no custodian runs with the roster from before the ledger."""
-    for name in NEWCOMERS:
-        if asked(committee.nodes[name], "lost-custodian"):
-            approve(committee.nodes[name], "lost-custodian")
 
 
 @pytest.fixture
@@ -203,14 +198,11 @@ def test_a_confirmation_from_another_branch_leads_no_newcomer_into_a_fork(young,
     for _ in range(3):  # only now is anyone corrupt
         later(young, confirmed)
         vouch(young, NEWCOMERS, [*CORRUPT, "w1"], confirmed)
-        confirm_upgrade(young)
     assert not serving(young, NEWCOMERS)
 
 
 @pytest.mark.usefixtures("confirmed")
 def test_the_newcomers_serve_when_all_old_custodians_cosign(young):
     later(young)
-    vouch(young, keys=["w1"])
-    confirm_upgrade(young)
     vouch(young, keys=["w1"])
     assert serving(young) == set(young.ids)

@@ -10,21 +10,19 @@ import pytest
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.ended_epochs import EndedEpochs
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import RELEASE
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.server.calls import ledger_copies, release_stream, services
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
-from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene
+from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene
 from tests.support.board import PASSPHRASE
 from tests.support.boards.lying_board import founded, made
 from tests.support.jobs.ciphers import LIARS, five, hidden_from_one
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.keys.older_cluster import older
 from tests.support.processes.console import console_of
 
-__all__ = ["five", "founded", "made", "older", "running_cluster", "scene"]
+__all__ = ["five", "founded", "made", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -107,26 +105,6 @@ async def test_a_kept_key_ends_when_the_state_shows_its_epoch_destroyed(scene):
         await erasure
         assert [each.state for each in (await cipher.state()).epochs] == ["destroyed"]
         await fails(Reason.KEY_STATE, cipher.encrypt(b"no one could open this"))
-
-
-async def test_a_kept_key_ends_with_the_destruction_of_a_later_imported_epoch(older, monkeypatch):
-    """The coordinator refuses every look-up after the order."""
-
-    def refuse(_, answer):
-        if isinstance(answer, pb.Key):
-            raise RefusedError(Reason.STATE, "busy")
-
-    await older.run(await older.plan(Kind.ROTATE))
-    await next_roster(older, oldest_release=RELEASE)
-    async with connect(older) as client:
-        cipher = client.cipher("key-1", reuse="1d", **ABOUT)
-        assert epoch_of(await cipher.encrypt(b"before")) == 2
-        erasure = asyncio.create_task(client.key_destroy("key-1", 2, progress=lambda _: on_wire(monkeypatch, refuse)))
-        while not erasure.done():
-            older.approve()
-            await asyncio.sleep(0.1)
-        await erasure
-        await fails(Reason.STATE, cipher.encrypt(b"no one could open this"))
 
 
 async def test_the_console_replaces_no_owner_that_its_page_did_not_show(founded):

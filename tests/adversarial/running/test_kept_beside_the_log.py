@@ -7,23 +7,20 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.data.small.epochs import Epochs
-from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, ceremony_topic
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from tests.support import ceremonies
-from tests.support.ceremonies import Make, certificate_of, refused
+from tests.support.bed.direct_client import DirectSession
+from tests.support.ceremonies import Make, refused
 from tests.support.keys import epochs as test_epochs_in_the_ledger
-from tests.support.keys.epochs import five, list_of, never_got
-from tests.support.logs.continuations import continue_with, shown
-from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c
-from tests.support.logs.kept_transfers import limit, session_of
+from tests.support.keys.epochs import five
+from tests.support.logs.continuations import continue_with
+from tests.support.logs.forks import CUT_OFF, HONEST, c, lose
+from tests.support.logs.kept_transfers import limit
 from tests.support.rights import teams as test_delegates
 from tests.support.rights.teams import own
 from tests.support.rights.transfers import scene, template
-from tests.support.scenes.changes import enter, let_ledger_decide
-from tests.support.scenes.promises import open_committee
+from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import enter_offers, vouch, withhold_decisions
 
 __all__ = ["c", "five", "own", "scene", "template"]
@@ -55,14 +52,6 @@ def test_a_kept_withdrawal_ends_a_delegation_that_the_log_lists(own):
     own.refuses(own.asks(own.alice), "DELEGATION", "delegate")
 
 
-def lose(c, change):
-    fork = c.ledger.fork(c.ledger.size)
-    fork.enter(change)
-    for name in c.ids:
-        vouch(c, [name], log=fork)
-    continue_with(c, c.ledger.contents)
-
-
 def test_the_client_ends_a_kept_limit_only_with_a_decided_one(c):
     lose(c, limit(c, c.owner, 2))
     c.clock.now += 60
@@ -70,7 +59,7 @@ def test_the_client_ends_a_kept_limit_only_with_a_decided_one(c):
     for name in c.ids:
         vouch(c, [name])
     scope = SimpleNamespace(owner="alice", key_id="key-1", name="notes")
-    epochs = Epochs(session_of(c), scope, c.owner.identity.public)
+    epochs = Epochs(DirectSession(c), scope, c.owner.identity.public)
     with pytest.raises(StateError, match="may no longer decrypt"):
         asyncio.run(epochs.require_permitted(1))
     vouch(c)
@@ -86,28 +75,6 @@ def test_a_change_still_restricts_and_warns_after_a_second_continuation(c):
     node = c.nodes[HONEST]
     assert [each.means for each in node.changes.restricting(name_of(change).topic)] == ["2"]
     assert any("new ledger lacks" in each for each in node.ledger_warnings())
-
-
-def test_a_liars_kept_list_does_not_stop_the_replacement_of_a_lost_epoch(tmp_path):
-    """ch-1 has missed epoch 2. In its fork, the liar lists an invented later one."""
-    with open_committee(tmp_path, 3) as (three, _):
-        Make.rotate(three, "key-1").activate()
-        never_got(SimpleNamespace(committee=three), "key-1", 2, [CUT_OFF])
-        let_ledger_decide(three)
-        for name in (CUT_OFF, HONEST):
-            three.ledger.enter(list_of(three, name))
-        fork, true = three.ledger.fork(three.ledger.size), list_of(three, LIAR)
-        change = peek_bulletin(true)
-        change = replace(change, body={**change.body, "epochs": [f"key-1/9/{'b' * 64}"]})
-        fork.enter(sign_bulletin(change, [three.nodes[LIAR].identity]))
-        vouch(three, [CUT_OFF], log=fork)
-        three.ledger.enter(true)
-        continue_with(three, three.ledger.contents)
-        make = Make.rotate(three, "key-1", kind=Kind.GENERATE)
-        for name in three.ids:
-            ceremonies.approve(three, name, make.envelope)
-        enter(three, make.confirm().certificate)
-        assert shown(three, certificate_of(three, "key-1", 3)[1]) == "active"
 
 
 @pytest.mark.quick
@@ -141,12 +108,3 @@ def test_a_removed_heir_has_left_although_a_kept_transfer_names_a_further_one(sc
     assert "bob" in scene.node.control.acting_for("hospital")
     leaf = scene.committee.ledger.size
     assert scene.node.data_notices._members.had_left("hospital", dora.identity.public, leaf, is_confirmed=False)
-
-
-def test_a_custodian_whose_list_was_lost_offers_a_new_one(tmp_path):
-    with open_committee(tmp_path, 3) as (three, _):
-        let_ledger_decide(three)
-        lose(three, list_of(three, CUT_OFF))
-        enter_offers(three, *three.ids)
-        vouch(three)
-        assert shown(three, certificate_of(three, "key-1", 1)[1]) == "active"

@@ -2,14 +2,13 @@
 
 import asyncio
 from dataclasses import replace
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum.data.meaning import require_meant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from tests.support.bed.direct_client import DirectSession
 from tests.support.logs.documents import Cluster
 from tests.support.logs.forks import CUT_OFF, c, decide_beside_a_fork, push
 from tests.support.logs.releases import release, request_in, revocation
@@ -19,14 +18,9 @@ __all__ = ["c"]
 pytestmark = pytest.mark.slow
 
 
-def is_meant(c, digest, names):
-    coordinator = Coordinator(c)
-    coordinator.names, header = names, coordinator.header(digest)
-    header.description.owner = "alice"
-    session = SimpleNamespace(changes=lambda _: coordinator, unlocked=AsyncMock(return_value=c.owner))
-    session.profile = SimpleNamespace(roster=c.roster)
+def is_meant(c, digest):
     try:
-        asyncio.run(require_meant(session, header))
+        asyncio.run(require_meant(DirectSession(c), Coordinator(c).header(digest)))
     except KeyquorumError:
         return False
     return True
@@ -38,13 +32,13 @@ def test_a_forks_push_does_not_displace_a_decided_change(c, decided):
     withheld = push(c, FIRST)
     c.clock.now += 60
     decide_beside_a_fork(c, push(c, decided), withheld)
-    assert not is_meant(c, FIRST, c.ids)
+    assert not is_meant(c, FIRST)
 
 
 def test_the_next_push_gives_the_name_a_meaning_again(c):
     decide_beside_a_fork(c, push(c, SECOND), push(c, FIRST))
     Coordinator(c).name(SECOND)
-    assert is_meant(c, SECOND, c.ids)
+    assert is_meant(c, SECOND)
 
 
 def test_a_forks_lift_does_not_end_a_decided_revocation(c):

@@ -19,9 +19,10 @@ from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.owners.vouching import Vouching
 from keyquorum_custodian.decide.release.slots import check_slots
 from keyquorum_custodian.decide.views import Sources
+from tests.support.bed.direct_client import DirectSession
 from tests.support.fakes.views import Documents
 from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, c, decide_beside_a_fork, push
-from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin, session_of
+from tests.support.logs.kept_transfers import earlier, limit, recover, rejoin
 from tests.support.logs.revocations import FIRST, SECOND
 from tests.support.scenes.changes import owners_change
 from tests.support.scenes.transitions import DAY, vouch
@@ -88,7 +89,7 @@ def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlie
 def test_a_list_warns_of_a_name_that_a_fork_disputes(c, caplog, shown):
     decide_beside_a_fork(c, push(c, SECOND), push(c, FIRST))
     about = SimpleNamespace(owner="alice", name="cohort", owner_identity=c.owner.identity.public, digest=shown)
-    asyncio.run(warn_of_other_meanings(session_of(c), [about]))
+    asyncio.run(warn_of_other_meanings(DirectSession(c), [about]))
     assert "what these names mean: cohort" in caplog.text
 
 
@@ -102,7 +103,7 @@ def test_a_forks_limit_hides_no_undecided_higher_one(c):
         vouch(c, [name])
     scope = SimpleNamespace(owner="alice", key_id="key-1", name="notes")
     with pytest.raises(StateError, match="may no longer decrypt"):
-        asyncio.run(Epochs(session_of(c), scope, c.owner.identity.public).require_permitted(2))
+        asyncio.run(Epochs(DirectSession(c), scope, c.owner.identity.public).require_permitted(2))
 
 
 def test_a_forks_list_of_members_hides_no_listed_owner(c):

@@ -4,12 +4,12 @@ import pytest
 
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.operators.roster import peek_roster
-from tests.support.custodian import build_committee, new_roster
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import new_roster
 from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, outcome, restart_with, settle, three
 from tests.support.logs.roster_decisions import later, withdrawal
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.transitions import (
     FIVE,
     Clock,
@@ -95,8 +95,8 @@ def test_new_dates_do_not_wait_for_a_custodian_that_has_confirmed_its_new_keys(f
 @pytest.fixture(params=["continuation", "removal"])
 def added_twice(tmp_path, request):
     """A lost roster has added no-1 and a witness. A later roster adds no-1 again. Also gives the lost history."""
-    committee = build_committee(tmp_path, (*FIVE[:4], ("se-1", "SE")), {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, (*FIVE[:4], ("se-1", "SE")), {"at_least": 3}, clock=Clock())
+    committee.open_all()
     first, envelope, old = committee.roster, committee.roster_envelope, committee.ledger
     changes, size = sorted(old.contents), old.size
     committee.close()

@@ -3,29 +3,24 @@
 import hashlib
 import os
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum.admin.status import cluster
 from keyquorum.cluster.connection import Connection
 from keyquorum.data.small.epochs import REGISTER
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import sign_many
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import description, ledger_copies
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene, without_previous_rules
-from tests.support.custodian import build_committee
-from tests.support.jobs.ciphers import CUT, FIVE, LIARS
+from tests.support.jobs.ciphers import CUT, LIARS, five
 from tests.support.keys.earlier_quorums import on_wire
-from tests.support.scenes.ceremony_scene import open_scene
 
-__all__ = ["running_cluster", "scene"]
+__all__ = ["five", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -33,55 +28,46 @@ def rows(status):
     return [(k.epoch, k.state, k.verified) for k in status.keys if k.key_id == "key-2"]
 
 
-async def test_an_outdated_statement_no_longer_verifies_an_epoch(tmp_path, monkeypatch):
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
-    committee = build_committee(tmp_path / "c", FIVE, {"at_least": 3})
-    async with open_scene(committee, tmp_path / "k") as made:
-        await made.generate()
-        async with connect(made) as client:
-            (await client.data_key("key-1", **ABOUT)).close()
-        await next_roster(made, oldest_release=RELEASE)
-        await made.generate("key-2")
-        async with connect(made) as client:
-            await client.status()
-        told = await made.running.server.status_reporter.status()
-        node, listing, state = committee.nodes[CUT], description._epoch_list, ledger_copies.state
-        before = listing(node)
-        monkeypatch.setattr(description, "_epoch_list", lambda n: before if n.config.id in LIARS else listing(n))
-        monkeypatch.setattr(
-            ledger_copies,
-            "state",
-            lambda n, q: replace(state(n, q), history="ab" * 32) if n.config.id in LIARS else state(n, q),
-        )
-        await made.servers.pop(CUT).stop(0)  # it gets only questions from now on, and answers them honestly
-        await made.run(await made.plan(Kind.ROTATE, "key-2"))
-        age = 0
+async def test_an_outdated_statement_no_longer_verifies_an_epoch(five, monkeypatch):
+    committee = five.committee
+    async with connect(five) as client:
+        await client.status()
+    told = await five.running.server.status_reporter.status()
+    node, listing, state = committee.nodes[CUT], description._epoch_list, ledger_copies.state
+    before = listing(node)
+    monkeypatch.setattr(description, "_epoch_list", lambda n: before if n.config.id in LIARS else listing(n))
+    monkeypatch.setattr(
+        ledger_copies,
+        "state",
+        lambda n, q: replace(state(n, q), history="ab" * 32) if n.config.id in LIARS else state(n, q),
+    )
+    await five.servers.pop(CUT).stop(0)  # it gets only questions from now on, and answers them honestly
+    await five.run(await five.plan(Kind.ROTATE, "key-2"))
+    age = 0
 
-        def edit(request, answer):
-            if isinstance(answer, pb.ClusterStatusResponse):
-                del answer.epochs[:]
-                answer.epochs.extend(told.epochs)
-                answer.keys_digest = "same"
-                next(x for x in answer.custodians if x.health.custodian == CUT).health.circuit = "open"
-            if isinstance(answer, StateResponse) and request.question.status:
-                described, digest, listed = description.Description(node).attachments()
-                own = hashlib.sha256(described).hexdigest()
-                said = replace(
-                    state(node, ledger_copies.read_question(request.question)), description=own, epochs=digest
-                )
-                answer.statements[CUT] = replace(said, decided_at=said.decided_at - age).sign(node.identity)
-                answer.contents.update({own: described, digest: listed})
+    def edit(request, answer):
+        if isinstance(answer, pb.ClusterStatusResponse):
+            del answer.epochs[:]
+            answer.epochs.extend(told.epochs)
+            answer.keys_digest = "same"
+            next(x for x in answer.custodians if x.health.custodian == CUT).health.circuit = "open"
+        if isinstance(answer, StateResponse) and request.question.status:
+            described, digest, listed = description.Description(node).attachments()
+            own = hashlib.sha256(described).hexdigest()
+            said = replace(state(node, ledger_copies.read_question(request.question)), description=own, epochs=digest)
+            answer.statements[CUT] = replace(said, decided_at=said.decided_at - age).sign(node.identity)
+            answer.contents.update({own: described, digest: listed})
 
-        on_wire(monkeypatch, edit)
-        async with connect(made) as client:
-            first = await client.status()
-            assert rows(first) == [(1, "active", True)]
-            age = 2 * 86400
-            late = await client.status()
-        async with connect(made) as client:
-            fresh = await client.status()
-        assert rows(late) == rows(fresh) != rows(first)
-        assert not late.healthy
+    on_wire(monkeypatch, edit)
+    async with connect(five) as client:
+        first = await client.status()
+        assert rows(first) == [(1, "active", True)]
+        age = 2 * 86400
+        late = await client.status()
+    async with connect(five) as client:
+        fresh = await client.status()
+    assert rows(late) == rows(fresh) != rows(first)
+    assert not late.healthy
 
 
 async def test_an_invented_certificate_ends_with_its_roster(scene, monkeypatch):

@@ -7,12 +7,13 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import operators_file
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.trust.review import DocumentReview
+from tests.support.bed.operator_changes import commit_policy
 from tests.support.policies import ALLOW_ALL
 from tests.support.restores import custodians as disks
 from tests.support.restores.custodians import ME, scene
 from tests.support.restores.settings import configure, policy
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.scenes.changes import show
 from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, serving, successor, vouch
 
 __all__ = ["scene"]
@@ -27,11 +28,11 @@ def test_a_restored_custodian_keeps_its_own_policy_signers(scene, place):
     file.parent.mkdir(exist_ok=True)
     file.write_bytes(operators_file({"lawyer": lawyer.public}, 1))
     configure(c, "policy_signers", place)
-    let_ledger_decide(c)
-    enter(c, *disks.offers(c))
+    c.close()
+    c.open_all()
     forbid = {"no.cedar": '@id("no") @reason("no") forbid(principal, action, resource);'}
     c.nodes[ME].bulletins.accept(policy(c, 5, forbid, lawyer))
-    enter(c, policy(c, 6, {"all.cedar": ALLOW_ALL}, c.operator.identity))
+    commit_policy(c, ALLOW_ALL)
     with pytest.raises(KeyquorumError, match="POLICY"):
         c.nodes[ME].gate.release(c.owner_request())
     node = disks.restore(scene, restoring.back_up(c, ME))
@@ -62,7 +63,6 @@ def test_a_backup_between_a_rosters_installation_and_the_restart_can_be_restored
 
 def refused_log(committee):
     """A continuation that hides five leaves. Returns the log before it."""
-    let_ledger_decide(committee)
     old = committee.ledger
     early = old.checkpoint().checkpoint
     old.fill(5)

@@ -3,33 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.custodian import Committee, build_committee
-from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
+from tests.support.bed.cluster import running_cluster, scene
+from tests.support.scenes.ceremony_scene import CeremonyScene
 
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(scope="module")
-def template(tmp_path_factory: pytest.TempPathFactory) -> Committee:
-    return build_committee(tmp_path_factory.mktemp("standing"))
-
-
-@pytest.fixture
-async def scene(template: Committee, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[CeremonyScene]:
-    async def never(self: Tending) -> None:
-        """Do nothing, so that no automatic repair changes what the test set up."""
-
-    monkeypatch.setattr(Tending, "forever", never)
-    async with open_scene(template.copy(tmp_path / "custodians"), tmp_path / "coordinator") as opened:
-        yield opened
 
 
 async def status(scene: CeremonyScene) -> pb.ClusterStatusResponse:
@@ -46,9 +29,8 @@ def holders(found: pb.ClusterStatusResponse, epoch: int) -> set[str]:
 
 
 async def test_a_new_epoch_is_seen_at_once_and_who_goes_is_counted_out(scene: CeremonyScene) -> None:
-    await scene.generate()
     found = await status(scene)
-    assert holders(found, 1) == set(scene.committee.ids)  # not what they said before there was a key
+    assert holders(found, 1) == set(scene.committee.ids)
     (epoch,) = found.epochs
     record = scene.committee.nodes["ch-1"].keystore.epoch("key-1", 1)
     assert record is not None
@@ -65,7 +47,7 @@ async def test_a_new_epoch_is_seen_at_once_and_who_goes_is_counted_out(scene: Ce
     await scene.run(await scene.plan(Kind.ROTATE))
     found = await scene.operator.cluster.Status(known)
     assert [(each.epoch, each.state) for each in found.epochs] == [(2, "active"), (1, "retired")]
-    assert holders(found, 2) == set(scene.committee.ids)
+    assert holders(found, 2) == set(scene.committee.ids)  # not what they said before the rotation
     assert not found.ceremonies
     for gone, left in (("no-1", 0), ("is-1", -1)):
         await scene.down(gone)

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import AsyncIterator
-from pathlib import Path
 
 import grpc.aio
 import pytest
@@ -28,15 +26,17 @@ from keyquorum_core.release.protocol import (
     open_share,
     open_window,
     verify_answer,
+    verify_identity_signature,
     verify_receipt,
 )
-from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from tests.support.custodian import Committee, build_committee
+from tests.support.bed.cluster import running_cluster
+from tests.support.custodian import Committee
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim
 from tests.support.scenes.ledger_log import all_leaves
 
+__all__ = ["running_cluster"]
 pytestmark = pytest.mark.slow
 
 
@@ -70,28 +70,19 @@ class Scene:
 
 
 @pytest.fixture
-async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
-    committee = build_committee(tmp_path / "custodians")
-    servers = []
-    for node in committee.open_all().values():
-        server = CustodianServer(node)
-        await server.start()
-        servers.append(server)
-    running = await Running.start(tmp_path / "coordinator", committee)
-    yield Scene(committee, running)
-    await running.stop()
-    for server in servers:
-        await server.stop(0)
-    committee.close()
+def scene(running_cluster) -> Scene:
+    return Scene(running_cluster.committee, running_cluster.running)
 
 
-async def test_a_key_is_made_and_owner_and_worker_derive_the_same_from_it(scene: Scene) -> None:
-    plan = scene.committee.sign_plan(scene.committee.plan("key-1"))
+async def test_a_repeated_order_makes_no_second_key(scene: Scene) -> None:
+    plan = scene.committee.sign_plan(scene.committee.plan("key-2"))
     steps = [event.step async for event in scene.operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan))]
     assert steps[-1] == "done"
     again = [event.step async for event in scene.operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan))]
     assert again == ["done"]
 
+
+async def test_owner_and_worker_derive_the_same_key(scene: Scene) -> None:
     committee, keys = scene.committee, scene.committee.owner
     manifest = committee.manifest("key-1")
     data, envelope = payload(manifest), sign_manifest(manifest, keys.identity)
@@ -114,14 +105,15 @@ async def test_a_key_is_made_and_owner_and_worker_derive_the_same_from_it(scene:
     for each in record.receipts:
         identity = committee.roster.custodian(each.custodian).identity
         window = open_window(each.window_statement, identity, custodian=each.custodian, cluster="demo", now=leaf.time)
-        receipt = Receipt(each.custodian, each.key_id, each.epoch, each.window, each.sealed_sha256, each.signature)
+        signatures = each.signature[:64], each.signature[64:]
+        receipt = Receipt(each.custodian, each.key_id, each.epoch, each.window, each.sealed_sha256, *signatures)
+        verify_identity_signature(receipt, identity, subject_of(data), leaf.hash())
         verify_receipt(receipt, window, subject_of(data), leaf.hash(), key_id="key-1", epoch=1)
     assert committee.quorum.is_qualified(each.custodian for each in record.receipts)
 
 
 async def claimed(scene: Scene) -> tuple[str, bytes]:
     """A job that the worker holds, and the worker's evidence."""
-    scene.committee.generate("key-1")
     keys = scene.committee.owner
     manifest = scene.committee.manifest("key-1")
     job = job_id(payload(manifest))
@@ -168,7 +160,6 @@ async def test_a_worker_that_hangs_up_early_leaves_a_record_an_owner_can_check(s
 
 async def test_a_key_request_goes_through_the_ledger_to_its_owner_and_to_nobody_else(scene: Scene) -> None:
     committee = scene.committee
-    committee.generate("key-1")
     keys, now = committee.owner, int(time.time())
 
     def request(**changes: object) -> KeyRequest:

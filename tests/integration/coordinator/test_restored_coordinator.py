@@ -32,11 +32,12 @@ from keyquorum_core.leaves.continuation import follow_continuation
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, open_checkpoint
 from keyquorum_core.ledger.notes import MAX_SIGNATURES, NoteSignature
 from keyquorum_core.ledger.replay import plan
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
-from tests.support.custodian import build_committee, new_roster
+from tests.support.bed.committee import found_committee
+from tests.support.bed.founding import found_ledger
+from tests.support.custodian import new_roster
 from tests.support.outside.postgres import Postgres
 from tests.support.restores.ledger import Scene, eventually, make_folder_with
 from tests.support.scenes.changes import owners_change
@@ -48,7 +49,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 async def scene(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Scene]:
-    committee = build_committee(tmp_path / "custodians")
+    committee = found_committee(tmp_path / "custodians")
+    committee.leave_ledger_to_coordinator()
     found: Postgres | None = None
     changes = {}
     if request.param == "postgresql":
@@ -57,8 +59,8 @@ async def scene(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         changes["ledger_checkpoint"] = changes["ledger_database"]
     made = Scene(committee, make_folder_with(tmp_path / "coordinator", committee, changes), found)
     await made.start_custodians()
-    committee.generate("key-1")
     async with made.coordinator() as running:
+        await found_ledger(running)
         await made.add(running, 3)
     yield made
     await made.stop_custodians()
@@ -210,7 +212,7 @@ async def test_a_log_that_lacks_nothing_is_not_continued(scene: Scene) -> None:
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("origin", ["other/ledger-3", "other/ledger-2", "demo/ledger-2"])
 def test_a_continuation_never_takes_the_files_of_an_earlier_log(tmp_path: Path, origin: str) -> None:
-    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    config = make_folder(tmp_path / "coordinator", found_committee(tmp_path / "custodians"))
     jobs = Database(make_engine(config.database_url))
     migrations.upgrade(jobs.engine)
     for name in ("demo/ledger-2", "demo/ledger-3"):
@@ -222,7 +224,7 @@ def test_a_continuation_never_takes_the_files_of_an_earlier_log(tmp_path: Path, 
 
 
 def test_an_interrupted_continuation_goes_on(tmp_path: Path) -> None:
-    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    config = make_folder(tmp_path / "coordinator", found_committee(tmp_path / "custodians"))
     jobs = Database(make_engine(config.database_url))
     migrations.upgrade(jobs.engine)
     first, again = (continue_log(config, jobs, now=now, anyway=True) for now in (1, 2))
@@ -301,7 +303,7 @@ async def test_one_custodian_cannot_say_who_has_accepted_a_checkpoint(
 
 
 async def test_one_custodian_cannot_fill_the_memory_with_copies(tmp_path: Path) -> None:
-    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    config = make_folder(tmp_path / "coordinator", found_committee(tmp_path / "custodians"))
     liar, count = AsyncMock(id="liar"), 200
     liar.ledger_copies.Read.return_value = Mock(leaves=[bytes(1 << 20)])
     with closing(open_log(config)) as log:
@@ -316,7 +318,7 @@ async def test_one_custodian_cannot_fill_the_memory_with_copies(tmp_path: Path) 
 async def test_one_custodian_cannot_hold_up_the_lost_leaves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lie: bytes
 ) -> None:
-    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    config = make_folder(tmp_path / "coordinator", found_committee(tmp_path / "custodians"))
     shutil.copytree(config.directory, tmp_path / "backup")
     leaves = [leaf(number) for number in range(100)]
     whole, behind = open_log(config), open_log(load_config(tmp_path / "backup"))
@@ -350,7 +352,7 @@ async def test_without_custodians_it_is_reached_but_writes_nothing(scene: Scene)
 
 
 def test_a_log_opens_read_only_while_it_is_unconfirmed(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "custodians")
+    committee = found_committee(tmp_path / "custodians")
     log = open_log(make_folder(tmp_path / "coordinator", committee), unconfirmed=True)
     assert (log.size, log.gap, log.confirmed) == (0, None, False)
     log.close()
@@ -358,10 +360,6 @@ def test_a_log_opens_read_only_while_it_is_unconfirmed(tmp_path: Path) -> None:
 
 @pytest.mark.sampled(1)
 async def test_the_changes_of_lost_leaves_come_back_without_a_request(scene: Scene) -> None:
-    await scene.stop_custodians()
-    new_roster(scene.committee, oldest_release=RELEASE)
-    write_roster(scene.config, scene.committee.roster, scene.committee.operator.identity)
-    await scene.start_custodians()
     owner, backup = scene.committee.owner, scene.dump()
     team = Delegations(owner=owner.name, identity=owner.identity.public)
     content = owners_change(scene.committee, owner.identity, team)

@@ -5,9 +5,8 @@ import pytest
 from keyquorum_core.changes.owners import cancelled_job
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.client_world import job_folder
-from tests.support.keys.older_cluster import older
 
-__all__ = ["older", "running_cluster", "scene"]
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -33,9 +32,3 @@ async def test_without_a_quorum_a_job_is_cancelled_with_a_warning(scene, tmp_pat
         cancelled = await client.cancel(job)
     assert (cancelled.state, cancelled.as_dict()["confirmed"]) == ("cancelled", False)
     assert f"custodians have not confirmed that job {job} is cancelled" in caplog.text
-
-
-async def test_an_older_cluster_cancels_with_a_warning(older, tmp_path, caplog):
-    async with connect(older) as client:
-        assert (await client.cancel(await submitted(client, tmp_path))).state == "cancelled"
-    assert "only under `oldest_release: 0.4`" in caplog.text

@@ -6,9 +6,8 @@ import asyncio
 import contextlib
 import dataclasses
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
@@ -17,42 +16,43 @@ from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, p
 from keyquorum_coordinator.ledger.witnessing import round as rounds
 from keyquorum_core.leaves.types import Alarm, parse_leaf
 from keyquorum_core.ledger.log_trust import LogTrust
+from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import IndependentWitness
 from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.ledger.witness import CheckpointUpdate
+from keyquorum_custodian.ledger.witness import CheckpointUpdate, Tail
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as custodian_rpc
 from keyquorum_protos.v1.custodian_pb2 import CosignedNote
 from keyquorum_runtime.listeners.witness_http import WitnessListener
-from tests.support.custodian import Committee, build_committee, new_roster, save_keys
+from tests.support.bed.cluster import next_roster, running_cluster, scene
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import Committee, save_keys
 from tests.support.fakes.fake_custodian import FakeCommittee, FakeCustodian
 from tests.support.ledger import MemoryLog
-from tests.support.logs.witnesses import Scene, outcomes
-from tests.support.scenes.coordinator import Owner, Running
-from tests.support.scenes.lost_operators import next_roster
+from tests.support.logs.witnesses import outcomes
+from tests.support.scenes.ceremony_scene import CeremonyScene
+from tests.support.scenes.coordinator import Owner, Running, submit
+from tests.support.scenes.lost_operators import next_roster as roster_with_operators
 
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 ALL = dict.fromkeys(("ch-1", "is-1", "no-1"), "share")
 
 
-@pytest.fixture
-async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
-    committee = build_committee(tmp_path / "custodians")
-    committee.generate()
-    committee.close()
-    made = Scene(committee, tmp_path)
-    for name in committee.ids:
-        await made.serve(name)
-    await made.begin()
-    yield made
-    await made.running.stop()
-    for server in made.servers.values():
-        await server.stop(0)
-    committee.close()
+async def release(scene: CeremonyScene) -> list[pb.AnswerEvent]:
+    """Submit and open one job, and return every custodian's answer."""
+    keys, alice = scene.committee.owner, scene.running.caller("owner", "alice")
+    return await alice.open(await submit(alice, Owner(keys.name, keys.identity, keys.recipient), key_id="key-1"))
+
+
+async def leaves_of(scene: CeremonyScene) -> list[bytes]:
+    sequencer = scene.running.server.sequencer
+    size = sequencer.latest.checkpoint.size
+    return list(decode_bundle(await sequencer.tile(EntryBundle(0, size)), size))
 
 
 async def until(true: Callable[[], Awaitable[bool]], seconds: float = 20.0) -> None:
@@ -68,214 +68,185 @@ def trust(committee: Committee) -> LogTrust:
     return found
 
 
-async def test_a_release_is_logged_shown_to_all_and_cosigned_by_a_quorum(scene: Scene) -> None:
-    events = await scene.release()
+async def test_a_release_is_logged_shown_to_all_and_cosigned_by_a_quorum(scene: CeremonyScene) -> None:
+    events = await release(scene)
     assert outcomes(events) == ALL
     leaf = Leaf.parse(events[0].leaf)
     proof = TlogProof.parse(events[0].leaf_proof)
     proof.verify(leaf.hash(), scene.committee.log.keys)
-    assert events[0].leaf in await scene.leaves()
+    assert events[0].leaf in await leaves_of(scene)
 
     async def covered() -> bool:
-        signed = scene.sequencer.witnessed
+        signed = scene.running.server.sequencer.witnessed
         return signed is not None and signed.checkpoint.size > proof.index
 
     await until(covered)
-    published = await scene.sequencer.published()
+    published = await scene.running.server.sequencer.published()
     seen = trust(scene.committee).verify(published.encode(), now=int(time.time()))
     assert set(seen.times) == set(scene.committee.ids)
 
 
-async def test_many_releases_at_once_are_each_answered_by_all(scene: Scene) -> None:
-    found = await asyncio.gather(*(scene.release() for _ in range(24)))
+async def test_many_releases_at_once_are_each_answered_by_all(scene: CeremonyScene) -> None:
+    found = await asyncio.gather(*(release(scene) for _ in range(24)))
     assert [outcomes(events) for events in found] == [ALL] * 24
-    sizes = {scene.witness(name).size for name in scene.committee.ids}
+    sizes = {scene.committee.nodes[name].witness.size for name in scene.committee.ids}
     assert len(sizes) == 1
 
 
-async def test_a_custodian_that_was_away_is_brought_up_to_date(scene: Scene) -> None:
-    await scene.release()
+async def test_a_custodian_that_was_away_is_brought_up_to_date(scene: CeremonyScene) -> None:
+    await release(scene)
     await scene.down("no-1")
-    events = await scene.release()
+    events = await release(scene)
     assert {name for name, what in outcomes(events).items() if what == "share"} == {"ch-1", "is-1"}
-    await scene.serve("no-1")
+    await scene.up("no-1")
 
     async def back() -> bool:
-        return outcomes(await scene.release()) == ALL
+        return outcomes(await release(scene)) == ALL
 
     await until(back)
-    assert scene.witness("no-1").size == scene.witness("ch-1").size
+    assert scene.committee.nodes["no-1"].witness.size == scene.committee.nodes["ch-1"].witness.size
 
 
-async def test_custodians_that_somebody_else_moved_on_are_asked_again_from_where_they_are(scene: Scene) -> None:
+async def test_custodians_that_somebody_else_moved_on_are_asked_again_from_where_they_are(scene: CeremonyScene) -> None:
     """Another coordinator on the same log has updated the custodians.
 
     They first answer with their position, and then with a share.
     """
-    await scene.release()
+    await release(scene)
     for number in range(3):
-        entry = await scene.sequencer.append(b"of another coordinator %d" % number, b"%d" % number)
+        entry = await scene.running.server.sequencer.append(b"of another coordinator %d" % number, b"%d" % number)
         size = entry.checkpoint.checkpoint.size
         for name in scene.committee.ids:
-            witness = scene.witness(name)
-            proof = await scene.sequencer.consistency(witness.size, size)
-            witness.update(CheckpointUpdate(witness.size, proof, entry.checkpoint.encode()))
-        assert outcomes(await scene.release()) == ALL
+            witness = scene.committee.nodes[name].witness
+            proof = await scene.running.server.sequencer.consistency(witness.size, size)
+            tail = Tail(witness.size, tuple((await leaves_of(scene))[witness.size : size]))
+            witness.update(CheckpointUpdate(witness.size, proof, entry.checkpoint.encode(), tail=tail))
+        assert outcomes(await release(scene)) == ALL
 
 
-async def test_a_restarted_custodian_knows_no_quorum_and_is_told_with_the_next_release(scene: Scene) -> None:
-    await scene.release()
-    await scene.restart("ch-1")
-    assert scene.witness("ch-1").witnessed_at == 0
+async def test_a_restarted_custodian_knows_no_quorum_and_is_told_with_the_next_release(scene: CeremonyScene) -> None:
+    await release(scene)
+    await scene.down("ch-1")
+    await scene.up("ch-1")
+    assert scene.committee.nodes["ch-1"].witness.witnessed_at == 0
 
     async def connected() -> bool:
         return scene.running.server.fanout.links["ch-1"].connections > 1
 
     await until(connected)
-    assert outcomes(await scene.release()) == ALL
-    assert scene.witness("ch-1").witnessed_at > 0
+    assert outcomes(await release(scene)) == ALL
+    assert scene.committee.nodes["ch-1"].witness.witnessed_at > 0
 
 
-async def test_a_coordinator_that_starts_anew_goes_on(scene: Scene) -> None:
-    await scene.release()
+async def test_a_coordinator_that_starts_anew_goes_on(scene: CeremonyScene) -> None:
+    await release(scene)
     config = scene.running.config
     await scene.running.stop()
     scene.running = await Running.again(config, scene.committee)
-    scene.alice = scene.running.caller("owner", "alice")
-    assert outcomes(await scene.release()) == ALL
+    assert outcomes(await release(scene)) == ALL
 
 
-async def test_an_alarm_stops_one_custodian_and_comes_to_be_in_the_ledger(scene: Scene) -> None:
+async def test_an_alarm_stops_one_custodian_and_comes_to_be_in_the_ledger(scene: CeremonyScene) -> None:
     """One custodian has proof that the log forked. The others continue, and the log itself records the alarm."""
-    await scene.release()
-    witness = scene.witness("no-1")
+    await release(scene)
+    witness = scene.committee.nodes["no-1"].witness
     fork = MemoryLog(scene.committee.log, time.time)
     fork.fill(witness.size)
     with pytest.raises(Exception, match="LEDGER_FORK"):
         witness.update(fork.update(0))
-    events = await scene.release()
+    events = await release(scene)
     assert outcomes(events) == {**ALL, "no-1": "refusal"}
 
     async def logged() -> bool:
-        scene.witnesses.poke()
-        return any(isinstance(parse_leaf(leaf), Alarm) for leaf in await scene.leaves())
+        scene.running.server.witnesses.poke()
+        return any(isinstance(parse_leaf(leaf), Alarm) for leaf in await leaves_of(scene))
 
     await until(logged)
-    (alarm,) = [leaf for leaf in map(parse_leaf, await scene.leaves()) if isinstance(leaf, Alarm)]
+    (alarm,) = [leaf for leaf in map(parse_leaf, await leaves_of(scene)) if isinstance(leaf, Alarm)]
     assert (alarm.alarm, alarm.seat) == ("fork", "custodian/no-1")
     assert alarm.evidence_sha256 == witness.open_alarms[0].evidence.hex()
     witness.clear(1, "a test")
 
     async def back() -> bool:
-        return outcomes(await scene.release()) == ALL
+        return outcomes(await release(scene)) == ALL
 
     await until(back)
-    alarms = [leaf for leaf in map(parse_leaf, await scene.leaves()) if isinstance(leaf, Alarm)]
+    alarms = [leaf for leaf in map(parse_leaf, await leaves_of(scene)) if isinstance(leaf, Alarm)]
     assert len(alarms) == 1, "each alarm once"
 
 
-async def test_one_bad_cosignature_spoils_nothing(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_bad_cosignature_spoils_nothing(scene: CeremonyScene) -> None:
     """A lying custodian's lines are left out: a note with one bad line would be refused by everybody."""
-    liar = scene.committee.nodes["is-1"].witness
-    stranger = scene.committee.nodes["no-1"].witness._cosigner
 
-    class Lies:
-        keys = liar._cosigner.keys
+    def spoil(answer: custodian_pb.ReleaseAnswer) -> None:
+        lines = answer.cosignatures.splitlines(keepends=True)
+        answer.cosignatures = b"".join(line[:-20] + b"A" * 12 + line[-8:] for line in lines)
 
-        def cosign(self, checkpoint: Any, now: int) -> Any:
-            return [
-                dataclasses.replace(line, name=key.name, key_id=key.key_id)
-                for line, key in zip(stranger.cosign(checkpoint, now), self.keys, strict=True)
-            ]
-
-    monkeypatch.setattr(liar, "_cosigner", Lies())
-    await scene.release()
-    size = scene.sequencer.latest.checkpoint.size
+    scene.wire.rewrite("Custodian/Release", spoil, at="is-1")
+    await release(scene)
+    sequencer = scene.running.server.sequencer
+    size = sequencer.latest.checkpoint.size
 
     async def covered() -> bool:
-        signed = scene.sequencer.witnessed
-        return signed is not None and signed.checkpoint.size >= size
+        return sequencer.witnessed is not None and sequencer.witnessed.checkpoint.size >= size
 
     await until(covered)
-    seen = trust(scene.committee).verify((await scene.sequencer.published()).encode(), now=int(time.time()))
+    seen = trust(scene.committee).verify((await sequencer.published()).encode(), now=int(time.time()))
     assert set(seen.times) == {"ch-1", "no-1"}
 
 
-async def test_without_a_quorum_nothing_is_cosigned_and_the_refusal_says_so(scene: Scene) -> None:
+async def test_without_a_quorum_nothing_is_cosigned_and_the_refusal_says_so(scene: CeremonyScene) -> None:
     for name in ("ch-1", "is-1"):
         await scene.down(name)
-    await scene.restart("no-1")
+    await scene.down("no-1")
+    await scene.up("no-1")
     with contextlib.suppress(TimeoutError):
         await asyncio.wait_for(scene.running.server.fanout.links["no-1"].first_stream.wait(), 5)
     with pytest.raises(Exception, match="no quorum"):
-        await scene.release()
+        await release(scene)
 
 
-async def test_a_log_that_stands_still_is_cosigned_again_and_again(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "custodians")
-    committee.generate()
-    committee.close()
-    made = Scene(committee, tmp_path)
-    for name in committee.ids:
-        await made.serve(name)
-    await made.begin(cosign_interval=1)
-    try:
-        await made.release()
-        first = made.witness("ch-1").witnessed_at
+async def test_a_log_that_stands_still_is_cosigned_again_and_again(scene: CeremonyScene) -> None:
+    await scene.running.stop()
+    scene.running = await Running.again(dataclasses.replace(scene.running.config, cosign_interval=1), scene.committee)
+    await release(scene)
+    witness = scene.committee.nodes["ch-1"].witness
+    first = witness.witnessed_at
 
-        async def again() -> bool:
-            return made.witness("ch-1").witnessed_at > first
+    async def again() -> bool:
+        return witness.witnessed_at > first
 
-        await until(again)
-    finally:
-        await made.running.stop()
-        for server in made.servers.values():
-            await server.stop(0)
-        committee.close()
+    await until(again)
 
 
-async def test_independent_witnesses_are_asked_and_custodians_and_readers_hear_of_them(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "custodians")
-    committee.generate()
-    committee.close()
+async def test_independent_witnesses_are_asked_and_custodians_and_readers_hear_of_them(scene, tmp_path) -> None:
+    committee = scene.committee
     keys = create_witness(tmp_path / "w", "w1.example", "only for tests")
     with open_witness(tmp_path / "w", "only for tests", [parse_log_keys(committee.log.keys.encode())]) as own:
         listener = WitnessListener(own, lambda path, reference, error: print(path, repr(error)))
         url = f"http://{await listener.start('127.0.0.1:0')}"
-        new_roster(committee, witnesses=(IndependentWitness("w1", url, keys.pair),))
-        made = Scene(committee, tmp_path)
-        for name in committee.ids:
-            await made.serve(name)
-        first = {name: made.witness(name).vouched_until["w1"] for name in committee.ids}
-        await asyncio.sleep(
-            1.1
-        )  # cosignatures have whole seconds, and custodians hear of a newer one only after a while
-        await made.begin(witness_interval=1, cosign_interval=1)
         try:
+            began = int(time.time())
+            scene.running.config = dataclasses.replace(scene.running.config, witness_interval=1, cosign_interval=1)
+            await next_roster(scene, witnesses=(IndependentWitness("w1", url, keys.pair),))
+            server = scene.running.server
 
             async def heard() -> bool:
-                return all(made.witness(name).vouched_until["w1"] > first[name] for name in committee.ids)
+                return all(node.witness.vouched_until["w1"] >= began for node in committee.nodes.values())
 
             await until(heard)
-            status = await made.running.server.status_reporter.status()
-            (found,) = status.ledger.witnesses
-            assert (found.name, found.problem) == ("w1", "")
-            assert found.cosigned_at >= min(first.values())
+            (status,) = (await server.status_reporter.status()).ledger.witnesses
+            assert (status.name, status.problem) == ("w1", "")
+            assert status.cosigned_at >= began
 
             async def published() -> bool:  # the log is not growing, so all are on the same checkpoint
-                cosignatures = made.running.server.cosignatures
-                return "w1" in cosigners(
-                    trust(committee), cosignatures.complete(await made.sequencer.published()).encode()
-                )
+                note = server.cosignatures.complete(await server.sequencer.published())
+                return "w1" in cosigners(trust(committee), note.encode())
 
             await until(published)
-            assert outcomes(await made.release()) == ALL
+            assert outcomes(await release(scene)) == ALL
         finally:
-            await made.running.stop()
-            for server in made.servers.values():
-                await server.stop(0)
             await listener.stop()
-            committee.close()
 
 
 async def test_the_last_word_of_a_custodian_that_is_down_outlives_the_coordinator(tmp_path: Path) -> None:
@@ -349,21 +320,21 @@ async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path, mon
 
 async def test_a_slow_custodian_delays_no_proof_and_its_cosignature_still_counts(scene, monkeypatch):
     async def cosigners(size):
-        await scene.witnesses.cosigned(size)
-        signed = scene.sequencer.witnessed
+        await scene.running.server.witnesses.cosigned(size)
+        signed = scene.running.server.sequencer.witnessed
         if signed is None or signed.checkpoint.size < size:
             return set()
         return set(trust(scene.committee).look(signed, now=int(time.time())).current)
 
     async def until_cosigned(leaf, names):
-        entry = await scene.sequencer.append(leaf, leaf)
+        entry = await scene.running.server.sequencer.append(leaf, leaf)
 
         async def by_these():
             return await cosigners(entry.index + 1) == names
 
         await until(by_these)
 
-    await scene.release()
+    await release(scene)
     await until_cosigned(b"first", set(ALL))
     answered, late = rounds.Round.answered, []
 
@@ -378,17 +349,17 @@ async def test_a_slow_custodian_delays_no_proof_and_its_cosignature_still_counts
     await until_cosigned(b"second", {"ch-1", "is-1"})
     await until_cosigned(b"third", {"ch-1", "is-1"})
 
-    monkeypatch.setattr(scene.witnesses, "_round", AsyncMock(return_value=True))
+    monkeypatch.setattr(scene.running.server.witnesses, "_round", AsyncMock(return_value=True))
     monkeypatch.setattr(rounds.Round, "answered", answered)
     for each in reversed(late):
         answered(*each)
     await until_cosigned(b"third", set(ALL))
-    newest = scene.witnesses._cosignatures.newest
-    assert {each.signed.checkpoint for each in newest.values()} == {scene.sequencer.witnessed.checkpoint}
+    newest = scene.running.server.witnesses._cosignatures.newest
+    assert {each.signed.checkpoint for each in newest.values()} == {scene.running.server.sequencer.witnessed.checkpoint}
 
 
 async def test_the_same_request_over_two_streams_is_answered_over_both(tmp_path: Path) -> None:
-    committee, name = build_committee(tmp_path), "ch-1"
+    committee, name = found_committee(tmp_path), "ch-1"
     committee.generate()
     node = committee.nodes.pop(name)
     committee.close()
@@ -406,22 +377,22 @@ async def test_the_same_request_over_two_streams_is_answered_over_both(tmp_path:
                 assert isinstance(answer, custodian_pb.ReleaseAnswer)
                 assert answer.HasField("share"), answer
                 await stream.done_writing()
-        assert node.witness.size == 1
+        assert node.witness.size == committee.ledger.size
     finally:
         await server.stop(0)
         node.close()
 
 
-async def test_new_operators_that_a_custodian_announces_are_in_the_ledger_once(scene: Scene) -> None:
+async def test_new_operators_that_a_custodian_announces_are_in_the_ledger_once(scene: CeremonyScene) -> None:
     async def logged() -> list[Alarm]:
-        leaves = [parse_leaf(leaf) for leaf in await scene.leaves()]
+        leaves = [parse_leaf(leaf) for leaf in await leaves_of(scene)]
         return [leaf for leaf in leaves if isinstance(leaf, Alarm) and leaf.alarm == "new-operators"]
 
     async def some() -> bool:
         return bool(await logged())
 
     per = save_keys(scene.committee.folder, "per", "operator")
-    found = scene.committee.nodes["ch-1"].operator_recovery.announce(next_roster(scene.committee, per))
+    found = scene.committee.nodes["ch-1"].operator_recovery.announce(roster_with_operators(scene.committee, per))
     await until(some)
     config = scene.running.config
     await scene.running.stop()  # another process of the coordinator does not enter it again

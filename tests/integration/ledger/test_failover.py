@@ -15,7 +15,8 @@ from keyquorum_core.leaves.types import Change
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.bed.cluster import next_roster, running_cluster, scene
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.bed.founding import found_ledger
 from tests.support.keys.erasures import settled
 from tests.support.logs.continuations import GRANT, withdrawal
 from tests.support.logs.live_continuations import admins_approve_everything, go_on
@@ -37,7 +38,8 @@ class Replicated(Scene):
     """The ledger is on one PostgreSQL server. Another one gets a copy, and later the first one's address."""
 
     def __init__(self, folder, primary, replica):
-        committee = build_committee(folder / "custodians")
+        committee = found_committee(folder / "custodians")
+        committee.leave_ledger_to_coordinator()
         self.replica, self.wire = replica, Wire(primary)
         for name, url in (("replica", replica.database()), ("coordinator", self.wire.url(primary.database()))):
             config = make_folder_with(folder / name, committee, {"ledger_database": url, "ledger_checkpoint": url})
@@ -64,7 +66,8 @@ class Replicated(Scene):
 async def replicated(servers, tmp_path):
     made = Replicated(tmp_path, *servers)
     await made.start_custodians()
-    made.committee.generate("key-1")
+    async with made.coordinator() as running:
+        await found_ledger(running)
     yield made
     await made.stop_custodians()
     made.wire.close()

@@ -11,14 +11,15 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
+from tests.support.bed.committee import found_committee
 from tests.support.custodian import (
     PASSPHRASE,
     Committee,
     CustodianProcess,
-    build_committee,
     custodian_command,
     start_custodian_process,
 )
+from tests.support.logs.forks import rival_update
 
 pytestmark = pytest.mark.slow
 
@@ -28,12 +29,12 @@ ME = "ch-1"
 @pytest.fixture
 def alarmed(tmp_path: Path) -> Iterator[Committee]:
     """A committee one custodian of which holds proof of a fork."""
-    committee = build_committee(tmp_path, metrics=True)
+    committee = found_committee(tmp_path, metrics=True)
     committee.generate()
     committee.owner_request()
     witness = committee.nodes[ME].witness
     with pytest.raises(KeyquorumError):
-        witness.update(committee.ledger.fork(0).update(1))
+        witness.update(rival_update(committee.ledger))
     committee.close()
     yield committee
     committee.close()

@@ -11,7 +11,8 @@ from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.storage.database import Database, make_engine
 from keyquorum_coordinator.storage.plain import look_up
 from keyquorum_core.errors import KeyquorumError, MalformedError, UnavailableError
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.bed.founding import found_ledger
 from tests.support.outside.postgres import Wire, bouncer, pair
 from tests.support.restores.ledger import Scene, make_folder_with
 from tests.support.scenes.coordinator import new_job
@@ -128,13 +129,14 @@ async def test_a_pgbouncer_in_front_of_each_server_hides_no_promotion(servers, n
 
 async def test_a_running_coordinator_writes_its_ledger_and_releases_after_each_switchover(servers, name, tmp_path):
     url = HOST_LISTS["libpq"].format(servers.primary.port, servers.standby.port, name)
-    committee = build_committee(tmp_path / "custodians")
+    committee = found_committee(tmp_path / "custodians")
+    committee.leave_ledger_to_coordinator()
     databases = dict.fromkeys(("database", "ledger_database", "ledger_checkpoint"), url)
     scene = Scene(committee, make_folder_with(tmp_path / "coordinator", committee, databases), None)
     await scene.start_custodians()
-    committee.generate("key-1")
     try:
         async with scene.coordinator() as running:
+            await found_ledger(running)
             sequencer = running.server.sequencer
             await scene.add(running, 3)
             for number in (901, 902):

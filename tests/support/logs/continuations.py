@@ -152,10 +152,10 @@ def continue_real_log(c, real, monkeypatch, name="ch-1"):
     return node
 
 
-def false_lists(c, number):
+def false_lists(c, number, digest=""):
     """An import that calls this epoch erased. The attacker takes each key after the one before it is replaced."""
     first, now, lists = c.roster, int(c.clock()), []
-    entry = f"key-1/{number}/{certificate_of(c, 'key-1', number)[1].digest}"
+    entry = f"key-1/{number}/{digest or certificate_of(c, 'key-1', number)[1].digest}"
     for name in c.ids:
         body = write_members(OldEpochs(name, first.digest, (entry,)))
         change = Bulletin(first.cluster, KIND, 1, now, now + 1, body, cluster_id=first.cluster_id)

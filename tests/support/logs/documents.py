@@ -22,13 +22,16 @@ class Cluster:
 
     def __init__(self, folder):
         self.clock = Clock()
-        self.committee = committee = found_committee(folder, clock=self.clock)
-        committee.open_all()
-        committee.generate()
+        self.committee = committee = self.found(folder)
         self.roster, self.node, self.versions = committee.roster, committee.nodes["ch-1"], 1
         self.founding = {peek_bulletin(document).kind: document for document in committee.founding[1:]}
         self.review = DocumentReview(self.node.config)
         self.review.choose("automatic")
+
+    def found(self, folder):
+        committee = found_committee(folder, clock=self.clock)
+        committee.generate()
+        return committee
 
     def signed(self, made):
         return sign_bulletin(made, [self.committee.operator.identity])
@@ -36,7 +39,8 @@ class Cluster:
     def change(self, kind, body, after=None, **members):
         """A signed document that replaces ``after``, or else the document with which the cluster was founded."""
         self.versions += 1
-        after = after or self.founding.get(kind)
+        if after is None and members.get("cluster_id") != "":
+            after = self.founding.get(kind)
         now, replaces = int(self.clock()), peek_bulletin(after).digest if after else ""
         made = Bulletin("demo", kind, self.versions, now, now + DAY, body, cluster_id=self.roster.cluster_id)
         return self.signed(replace(made, **{"replaces": replaces, **members}))

@@ -4,7 +4,7 @@ import pytest
 
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.changes.rules import name_of
-from tests.support.logs.continuations import last
+from tests.support.logs.continuations import continue_with, last
 from tests.support.logs.releases import with_witness
 from tests.support.scenes.changes import ask, owners_change
 from tests.support.scenes.transitions import DAY, approve, continue_log, vouch
@@ -41,3 +41,17 @@ def decide_beside_a_fork(c, change, withheld):
     c.clock.now += 3 * DAY
     vouch(c)
     assert ask(c, (), [digest]).confirmation(digest).outcome == "decided"
+
+
+def lose(c, change):
+    """Every custodian reads the change in a fork that no one decides. Then the ledger is continued without it."""
+    fork = c.ledger.fork(c.ledger.size)
+    fork.enter(change)
+    for name in c.ids:
+        vouch(c, [name], log=fork)
+    continue_with(c, c.ledger.contents)
+
+
+def rival_update(ledger):
+    """An update to another history of the same size, which proves a fork to a custodian that has seen this one."""
+    return ledger.fork(ledger.size - 1).update(ledger.size)

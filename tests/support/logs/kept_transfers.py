@@ -1,7 +1,6 @@
 """Transfers that custodians keep from a fork."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -11,13 +10,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.logs.continuations import last
 from tests.support.logs.forks import CUT_OFF, HONEST, LIAR
-from tests.support.logs.revocations import Coordinator
 from tests.support.scenes.changes import acceptance, owners_change
 from tests.support.scenes.transitions import DAY, approve, continue_log, enter_offers, serving, vouch
-
-
-def session_of(c):
-    return SimpleNamespace(changes=lambda _: Coordinator(c), profile=SimpleNamespace(roster=c.roster))
 
 
 def limit(c, keys, oldest):

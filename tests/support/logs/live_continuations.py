@@ -66,3 +66,14 @@ async def go_on(scene, before=lambda: None, **how):
     jobs.close()
     scene.running = SimpleNamespace(config=load_config(config.directory), stop=AsyncMock())
     await next_roster(scene, log_key=made.keys)
+
+
+def refuse_and_continue(c, changes, *contents):
+    """All custodians refuse a log with these contents. Then the real one is continued. No admin approves anything."""
+    real = c.ledger
+    continue_log(c, last(real), changes, entered=False)
+    for each in contents:
+        c.ledger.enter(each)
+    assert set(vouch(c)) == set(c.ids)
+    c.ledger = real
+    continue_honestly(c, c.roster_envelope)

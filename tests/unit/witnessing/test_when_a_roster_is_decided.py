@@ -6,8 +6,8 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.ledger.cosignatures import Cosigner
-from keyquorum_core.operators.roster import RELEASE, peek_roster, sign_roster
-from tests.support.logs.roster_decisions import later, older_five, three, withhold
+from keyquorum_core.operators.roster import peek_roster, sign_roster
+from tests.support.logs.roster_decisions import later, three, withhold
 from tests.support.scenes.transitions import (
     add_witness,
     approve,
@@ -21,7 +21,7 @@ from tests.support.scenes.transitions import (
     withhold_decisions,
 )
 
-__all__ = ["older_five", "three"]
+__all__ = ["three"]
 
 ME, OTHERS = "ch-1", ("is-1", "no-1")
 
@@ -59,17 +59,6 @@ def test_a_decided_roster_stops_the_decision_time_only_if_it_withdraws_something
     later(three)
     vouch(three, [ME], OTHERS)
     assert three.nodes[ME].witness.decided_at == (three.clock.now if goes_on else before)
-
-
-def test_a_first_roster_needs_a_deciding_set_of_its_own_voters(older_five):
-    # Four of five decide under the old rule. The new one needs all five.
-    older_five.open(ME)
-    next_roster(older_five, oldest_release=RELEASE, rule={"at_least": 4})
-    vouch(older_five, [ME], older_five.ids[1:4])
-    assert not knowing_decided(older_five, older_five.roster_envelope)
-    assert waits_for(older_five) == [f"it needs the cosignatures of {older_five.roster.log_trust().deciders()}"]
-    vouch(older_five, [ME], older_five.ids[1:])
-    assert knowing_decided(older_five, older_five.roster_envelope) == {ME}
 
 
 def test_voters_that_an_outdated_roster_lacks_do_not_count_as_lost(three):

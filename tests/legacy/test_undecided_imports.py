@@ -9,16 +9,16 @@ from keyquorum.jobs.packed import packing
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import RELEASE, peek_roster
 from keyquorum_custodian.server.calls.statements import state
-from tests.support.bed import cluster as test_keys_as_stated
+from tests.support.bed import cluster as bed
 from tests.support.bed.cluster import connect
 from tests.support.ceremonies import Make, certificate_of, refused
 from tests.support.client_world import job_folder
 from tests.support.keys.epochs import ROTATED, epochs, keep_back_the_list_of
 from tests.support.keys.older_cluster import older
+from tests.support.legacy.committees import open_older_committee
 from tests.support.logs.continuations import import_in_fork, shown
 from tests.support.logs.roster_decisions import cut_off
 from tests.support.scenes.changes import let_ledger_decide, show
-from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import add_witness, enter_offers, next_roster, vouch
 
 __all__ = ["older"]
@@ -32,7 +32,7 @@ def test_a_fork_confirms_no_retired_epoch(tmp_path, tmp_path_factory, monkeypatc
         said = state(c.nodes["ch-1"], question)
         return {name: said.sign(c.nodes[name].identity) for name in ("ch-1", *c.ids[2:4])}
 
-    with open_committee(tmp_path, 5) as (c, _):
+    with open_older_committee(tmp_path, 5) as (c, _):
         make, retired = Make.rotate(c, "key-1").confirm(), certificate_of(c, "key-1", 1)[1]
         for name in c.ids[2:]:
             c.nodes[name].ceremonies.activate(make.plan.ceremony_id, make.certificate)
@@ -66,7 +66,7 @@ async def test_a_packed_job_waits_for_the_import(older, tmp_path, monkeypatch):
         job = packing.pack(folder, file, to, owner, None, silent, tmp_path / "job.key")
     with monkeypatch.context() as patch:
         keep_back_the_list_of(patch, "is-1")
-        await test_keys_as_stated.next_roster(older, oldest_release=RELEASE)
+        await bed.next_roster(older, oldest_release=RELEASE)
     monkeypatch.setattr(keys, "get_key", then_import)
     monkeypatch.setattr(keys, "_IMPORT_PAUSES", (0,))
     async with connect(older) as client:
@@ -76,7 +76,7 @@ async def test_a_packed_job_waits_for_the_import(older, tmp_path, monkeypatch):
 async def test_the_import_is_decided_while_a_client_waits_for_it(older, monkeypatch):
     with monkeypatch.context() as patch:
         keep_back_the_list_of(patch, "is-1")
-        await test_keys_as_stated.next_roster(older, oldest_release=RELEASE)
+        await bed.next_roster(older, oldest_release=RELEASE)
     await older.running.server.changes.take_offers()  # as the coordinator's own loop does
     monkeypatch.setattr(keys, "_IMPORT_PAUSES", PAUSES)
     async with connect(older) as client:
