@@ -2,6 +2,9 @@
 
 When the rules that prevent the known attacks are removed, the search must find those attacks. ``make explore`` runs the
 longer searches.
+
+The messages are those of a cluster without a minimum cluster version, in which the coordinator activates each epoch.
+``test_epochs.py`` searches the orders in which the ledger commits certificates and erasures.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from tests.explore.restores import SearchWithRestores, after_losses, replacement
 from tests.explore.search import Search, Violation
 from tests.support.ceremonies import Make, Rebuild
 from tests.support.custodian import new_roster
-from tests.support.scenes.promises import open_committee
+from tests.support.legacy.committees import open_older_committee
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +42,7 @@ CORRUPT = "is-1"
 
 @pytest.fixture
 def committee(tmp_path):
-    with repeatable(), open_committee(tmp_path / "first", 3, HOURLY) as (committee, clock):
+    with repeatable(), open_older_committee(tmp_path / "first", 3, HOURLY) as (committee, clock):
         clock.now += 3600
         yield committee
 

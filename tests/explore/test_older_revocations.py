@@ -20,7 +20,7 @@ from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.trust.bulletins import Bulletins
 from tests.explore.older_revocations import WAITING, Search, broken, stand_in
 from tests.support.custodian import THREE
-from tests.support.data_sets import Scene
+from tests.support.legacy.older_grants import OlderScene
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import show
 from tests.support.scenes.transitions import DAY, approve, asked, enter_offers, next_roster, vouch
@@ -93,7 +93,7 @@ QUICK = ["backup revoke restore upgrade testify offers"]
 
 class Story:
     def __init__(self, folder):
-        self.scene = Scene(folder, THREE, 2)
+        self.scene = OlderScene(folder, THREE, 2)
         self.committee = self.scene.committee
         self.revoked, self.kept = (self.scene.grant(not_after=self.committee.clock.now + DAY) for _ in range(2))
         self.is_revoked = False

@@ -9,15 +9,13 @@ import asyncio
 import dataclasses
 import io
 import os
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from keyquorum.admin import renewal
 from keyquorum.cli.operators import renew
 from keyquorum.cluster import keys as keyring
-from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
@@ -29,13 +27,23 @@ from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
-from keyquorum_custodian.server.calls import description
+from keyquorum_protos.v1.coordinator_pb2 import ListKeysResponse
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
-from tests.support.bed.cluster import ABOUT, call_newest, connect, fails, hide_epoch, next_roster, printed
+from tests.support.bed.cluster import (
+    ABOUT,
+    call_newest,
+    connect,
+    fails,
+    hide_epoch,
+    next_roster,
+    printed,
+    without_repairs,
+)
+from tests.support.bed.lies import rewrite_epoch_list, together, withhold_statements
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.client_world import job_folder
 from tests.support.custodian import build_committee
-from tests.support.keys.epochs import call, keep_back_the_list_of, never_got
+from tests.support.keys.epochs import call, keep_back_the_list_of, lose_epoch, never_got
 from tests.support.keys.invented_epochs import invent
 from tests.support.keys.older_cluster import older
 from tests.support.keys.retired_epochs import Job, pass_time, served
@@ -48,32 +56,17 @@ __all__ = ["older"]
 pytestmark = pytest.mark.slow
 
 
-def silence(monkeypatch, name="is-1"):
-    """The coordinator passes on no statement of this custodian."""
-    honest = Changes.ask
-
-    async def ask(self, question, *handles, **_):
-        answer = await honest(self, question, *handles)
-        answer.statements.pop(name, None)
-        return answer
-
-    monkeypatch.setattr(Changes, "ask", ask)
-
-
-def deny_the_ledger(scene, monkeypatch):
+def deny_the_ledger(scene):
     """``no-1`` lists nothing that it only knows from the ledger."""
-    honest, liar = description._lacking, scene.committee.nodes["no-1"]
-    monkeypatch.setattr(description, "_lacking", lambda node: [] if node is liar else honest(node))
+    rewrite_epoch_list(scene, "no-1", lambda listed: listed.ClearField("lacking"))
 
 
-def hide_key(scene, monkeypatch, key_id):
-    ceremonies = scene.running.server.ceremonies
-    honest = ceremonies.keys
+def hide_key(scene, key_id):
+    def edit(answer):
+        for key in [key for key in answer.keys if key.key_id == key_id]:
+            answer.keys.remove(key)
 
-    async def keys(*arguments, **options):
-        return [each for each in await honest(*arguments, **options) if each.key_id != key_id]
-
-    monkeypatch.setattr(ceremonies, "keys", keys)
+    return together(*(scene.wire.rewrite(rpc, edit) for rpc in ("Keys/List", "Keys/ListEpochs")))
 
 
 @pytest.mark.sampled(1)
@@ -87,7 +80,7 @@ async def test_an_epoch_that_was_retired_before_the_upgrade_takes_no_new_data(
         keep_back_the_list_of(monkeypatch, "is-1")
     await next_roster(older, oldest_release=RELEASE)
     call_newest(older, monkeypatch, 1)
-    silence(monkeypatch)
+    withhold_statements(older, "is-1")
     async with connect(older) as client:
         assert (await client.key("key-1")).state == "unconfirmed"
         await fails(Reason.NO_QUORUM, client.data_key("key-1", **ABOUT))
@@ -97,7 +90,7 @@ async def test_an_epoch_that_was_retired_before_the_upgrade_takes_no_new_data(
         error = await fails(Reason.NO_QUORUM, client.submit(job_folder(tmp_path / "job"), key="key-1"))
         assert "not confirmed as its newest" in error.message
         assert "Key key-1 takes no new work" in printed(await client.status())
-        hide_key(older, monkeypatch, "key-1")  # the client then takes the epoch from the custodians' lists
+        hide_key(older, "key-1")  # the client then takes the epoch from the custodians' lists
         assert [each.state for each in await client.keys()] == ["unconfirmed"]
 
 
@@ -109,10 +102,10 @@ async def test_a_quorum_reads_before_the_import_and_writes_after_it(older, monke
         keep_back_the_list_of(patch, "is-1")
         await next_roster(older, oldest_release=RELEASE)
         async with connect(older) as client:
-            silence(patch)
-            await client.decrypt(io.BytesIO(stored.getvalue()), read)
-            assert read.getvalue() == b"old"
-            assert [each.state for each in await client.key_epochs("key-1")] == ["unconfirmed"]
+            with withhold_statements(older, "is-1"):
+                await client.decrypt(io.BytesIO(stored.getvalue()), read)
+                assert read.getvalue() == b"old"
+                assert [each.state for each in await client.key_epochs("key-1")] == ["unconfirmed"]
 
     honest = keyring.get_key
 
@@ -127,7 +120,7 @@ async def test_a_quorum_reads_before_the_import_and_writes_after_it(older, monke
             patch.setattr(keyring, "_IMPORT_PAUSES", (0,))
             await client.key_export("key-1")  # it waits for the import
         assert (await client.status()).not_promised == ()
-        silence(monkeypatch)
+        withhold_statements(older, "is-1")
         with await client.data_key("key-1", **ABOUT) as key:
             assert key.epoch == 1
 
@@ -151,7 +144,7 @@ async def test_a_rotation_ends_the_false_claim_of_a_later_epoch(older, monkeypat
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("made", ["before the upgrade", "after the upgrade"])
-async def test_those_that_never_got_a_key_or_epoch_do_not_help_to_hide_it(older, monkeypatch, made):
+async def test_those_that_never_got_a_key_or_epoch_do_not_help_to_hide_it(older, made):
     if made == "after the upgrade":
         await next_roster(older, oldest_release=RELEASE)
     await older.generate("hidden")
@@ -162,9 +155,8 @@ async def test_those_that_never_got_a_key_or_epoch_do_not_help_to_hide_it(older,
         await next_roster(older, oldest_release=RELEASE)
     await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
     never_got(older, "hidden", 1)
-    deny_the_ledger(older, monkeypatch)
-    with monkeypatch.context() as patch:
-        hide_key(older, patch, "hidden")
+    deny_the_ledger(older)
+    with hide_key(older, "hidden"):
         async with connect(older) as client:
             error = await fails(Reason.NO_QUORUM, client.keys())
             assert "key hidden" in str(error.actual)
@@ -183,7 +175,7 @@ async def test_a_custodian_without_an_older_epoch_objects_to_lies_about_it(older
     false = {where: invent(older.committee, *where) for where in [("key-1", 2), ("no-key", 2)]}
     await next_roster(older, oldest_release=RELEASE)
     never_got(older, "key-1", 2)
-    silence(monkeypatch)
+    withhold_statements(older, "is-1")
     ceremonies, liar = older.running.server.ceremonies, older.committee.nodes["no-1"].older_epochs
     real = await ceremonies.key("key-1", 2)
     shown = dataclasses.replace(real, state="destroyed")
@@ -202,18 +194,18 @@ async def test_a_custodian_without_an_older_epoch_objects_to_lies_about_it(older
             await fails(Reason.EPOCH, client.key(key_id, epoch))
 
 
-async def test_a_destroyed_epoch_does_not_hide_the_later_ones(older, monkeypatch):
+async def test_a_destroyed_epoch_does_not_hide_the_later_ones(older):
     """``renew`` spares a destroyed key, so its stolen seeds would stay in use."""
     await next_roster(older, oldest_release=RELEASE)
     await older.generate("short", policy=KeyPolicy(retain_seconds=0))
     await older.run(await older.plan(Kind.ROTATE, "short"))
     await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
     never_got(older, "short", 2, ["no-1"])
-    deny_the_ledger(older, monkeypatch)
-    silence(monkeypatch)
-    ceremonies = older.running.server.ceremonies
-    shown = [await ceremonies.key("key-1"), await ceremonies.key("short", 1)]
-    monkeypatch.setattr(ceremonies, "keys", AsyncMock(return_value=shown))
+    deny_the_ledger(older)
+    withhold_statements(older, "is-1")
+    shown = ListKeysResponse(keys=[*await older.epochs("key-1"), (await older.epochs("short"))[-1]])
+    for rpc in ("Keys/List", "Keys/ListEpochs"):
+        older.wire.rewrite(rpc, lambda answer: answer.CopyFrom(shown))
     async with connect(older) as client:
         error = await fails(Reason.NO_QUORUM, client.keys())
         assert "key short, or a later epoch" in str(error.actual)
@@ -221,7 +213,7 @@ async def test_a_destroyed_epoch_does_not_hide_the_later_ones(older, monkeypatch
 
 async def test_a_rotation_cannot_go_back_before_the_imported_epoch(tmp_path, monkeypatch):
     """Release 0.1 has rotated with ``a``, ``d`` and ``e``. The corrupt ``d`` and ``e`` deny that after the import."""
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
+    without_repairs(monkeypatch)
     committee = build_committee(tmp_path / "custodians", [(f"{each}-1", "CH") for each in "abcde"], {"at_least": 3})
     async with open_scene(committee, tmp_path / "coordinator") as scene:
         await scene.generate(policy=KeyPolicy(absent_at_most=1))
@@ -269,13 +261,13 @@ async def test_an_erasure_that_reached_only_one_custodian_before_the_upgrade_doe
     erased.epochs.remove("key-1", 1)
     Destroying(erased.ceremonies._seat)._erase("key-1", 1, None)
     await next_roster(older, oldest_release=RELEASE)
-    ceremonies = older.running.server.ceremonies
-    shown = dataclasses.replace(await ceremonies.key("key-1", 1), state="destroyed")
     async with connect(older) as client:
-        with monkeypatch.context() as patch:
-            patch.setattr(ceremonies, "key", AsyncMock(return_value=shown))
+        with (
+            monkeypatch.context() as patch,
+            older.wire.rewrite("Keys/Get", lambda key: setattr(key, "state", "destroyed")),
+            withhold_statements(older, "is-1"),
+        ):
             patch.setattr(older.committee.nodes[liar].older_epochs, "has_seeds", lambda _: False)
-            silence(patch)
             assert (await client.key("key-1", 1)).state == "retired"
     async with connect(older) as client, asyncio.timeout(30):
         await client.key_destroy("key-1", 1, progress=lambda _: older.approve())
@@ -308,7 +300,7 @@ def endorse(node, epoch):
 def test_a_custodian_that_missed_a_rotation_endorses_no_sealing_key_after_the_upgrade(tmp_path, others):
     with open_older_committee(tmp_path) as (committee, _):
         Make.rotate(committee, "key-1").activate()
-        never_got(Mock(committee=committee), "key-1", 2, ["ch-1", "no-1"] if others == "deny it" else ["ch-1"])
+        lose_epoch(committee, "key-1", 2, ["ch-1", "no-1"] if others == "deny it" else ["ch-1"])
         let_ledger_decide(committee)
         enter_offers(committee, *(["ch-1"] if others == "are kept back" else committee.ids))
         vouch(committee)
@@ -325,7 +317,7 @@ def test_a_repair_does_not_make_an_epoch_active_that_is_older_than_the_imported_
     with open_older_committee(tmp_path) as (committee, _):
         Make.rotate(committee, "key-1").activate()
         for epoch in (2, 1):
-            never_got(Mock(committee=committee), "key-1", epoch, ["no-1"])
+            lose_epoch(committee, "key-1", epoch, ["no-1"])
         let_ledger_decide(committee)
         enter_offers(committee, *committee.ids)
         vouch(committee)

@@ -10,9 +10,13 @@ from keyquorum.admin.operators.rosters import change_roster
 from keyquorum.admin.renewal import missing_signatures, next_roster
 from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import ROSTER_TYPE_3, peek_roster
 from keyquorum_core.operators.succession import follow
 from tests.support.custodian import PASSPHRASE, build_committee
+from tests.support.legacy.committees import open_upgraded_committee
+from tests.support.logs.documents import Cluster
+from tests.support.logs.fetched_revocations import fetched, successor_of
 
 
 @pytest.fixture
@@ -58,3 +62,15 @@ def test_it_cannot_be_lowered_or_unknown(committee, wanted, reason):
 def test_older_and_silent_nodes_are_named():
     versions = {"a": "0.2.0", "b": "0.3.0", "c": "", "d": "0.10.1", "e": "1.0.0rc1"}
     assert older_nodes(versions, "0.3") == ["a (0.2.0)", "c (no answer)"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first_roster", ["pinned", "stored", "unknown"])
+def test_the_first_revocation_of_an_upgraded_cluster_builds_on_its_older_list(tmp_path, monkeypatch, first_roster):
+    with open_upgraded_committee(tmp_path) as committee:
+        first, now = committee.roster, committee.clock.now
+    made = Bulletin("demo", "revocations", 1, now, now + 9999, Cluster.body_revoking("a" * 64))
+    old = sign_bulletin(made, [committee.operator.identity])
+    roster = first if first_roster == "pinned" else successor_of(first)
+    known = {"stored": {"earlier": [first]}, "unknown": {"mark": first.digest}}.get(first_roster, {})
+    assert fetched(monkeypatch, roster, old, **known).revocations.find("owner", "a" * 64)

@@ -20,7 +20,8 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.node import Node, open_node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support import policies
-from tests.support.custodian import PASSPHRASE, Committee, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.scenes.releases_made import release_count
 
 pytestmark = pytest.mark.slow
@@ -44,9 +45,15 @@ class Target:
             "signers": [self.committee.operator.identity],
             "custodians": ["ch-1"],
             "version": VERSION + 1,
+            "cluster_id": self.committee.roster.cluster_id,
             **changes,
         }
         return policies.bundle(**members)  # type: ignore[arg-type]
+
+    def document(self, kind: str, body: dict[str, object]) -> bytes:
+        now, cluster_id = int(self.committee.clock()), self.committee.roster.cluster_id
+        bulletin = Bulletin("demo", kind, VERSION + 1, now - 5, now + 500, body, cluster_id=cluster_id)
+        return sign_bulletin(bulletin, [self.committee.operator.identity])
 
     def request(self) -> ReleaseRequest:
         return self.committee.owner_request()
@@ -63,7 +70,7 @@ class Target:
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
-    committee = build_committee(tmp_path_factory.mktemp("hostile-policies"))
+    committee = found_committee(tmp_path_factory.mktemp("hostile-policies"))
     committee.open_all()
     committee.generate()
     found = Target(committee, committee.nodes["ch-1"])
@@ -131,9 +138,7 @@ class AnotherKindOfDocument:
     reason = Reason.BULLETIN
 
     def forge(self, target: Target) -> bytes:
-        now = int(target.committee.clock())
-        bulletin = Bulletin("demo", "export-list", VERSION + 1, now - 5, now + 500, {"entries": []})
-        return sign_bulletin(bulletin, [target.committee.operator.identity])
+        return target.document("export-list", {"entries": []})
 
 
 class OverflowsTheParser:
@@ -145,10 +150,7 @@ class OverflowsTheParser:
         deep = "(" * 20_000 + "true" + ")" * 20_000
         text = f'@id("deep") permit(principal, action, resource) when {{ {deep} }};'
         body = {"custodians": ["ch-1"], "policies": {"deep.cedar": text}, "seat": "custodian"}
-        now = int(target.committee.clock())
-        return sign_bulletin(
-            Bulletin("demo", "policy", VERSION + 1, now - 5, now + 500, body), [target.committee.operator.identity]
-        )
+        return target.document("policy", body)
 
 
 ATTACKS = [

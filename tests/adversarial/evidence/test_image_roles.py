@@ -3,6 +3,7 @@
 # mypy: ignore-errors
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -13,6 +14,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.release.appraisal_codec import decode, encode
 from tests.support import data_sets
+from tests.support.bed.committee import found_committee
 from tests.support.custodian import THREE
 from tests.support.vendor import reference_json
 
@@ -34,10 +36,11 @@ def scene(tmp_path_factory):
         {**first, "name": "from before", "measurement": UNMARKED.hex()},
     ]
     del images[-1]["roles"]
-    build = data_sets.build_committee
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(data_sets, "build_committee", lambda *given, **named: build(*given, **named, reference=reference))
-        made = data_sets.Scene(tmp_path_factory.mktemp("roles"), THREE, 2)
+
+    class WithRoles(data_sets.Scene):
+        found = staticmethod(partial(found_committee, reference=reference))
+
+    made = WithRoles(tmp_path_factory.mktemp("roles"), THREE, 2)
     yield made
     made.committee.close()
 

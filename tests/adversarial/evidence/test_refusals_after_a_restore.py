@@ -4,12 +4,14 @@ import os
 import subprocess
 import sys
 import time
+from dataclasses import replace
 
 import pytest
 
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.operator.backup_files import load_recipient, new_recipient
 from keyquorum_custodian.operator.policy_files import leave_document
 from keyquorum_custodian.release import appraisals
@@ -20,7 +22,7 @@ from tests.support.restores import custodians as disks
 from tests.support.restores.custodians import ME, scene
 from tests.support.restores.settings import configure, policy
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.scenes.changes import enter, show
 from tests.support.vendors import collateral as revocations
 from tests.support.vendors.collateral import NEWS
 from tests.support.vendors.collateral import scene as vendors
@@ -49,10 +51,10 @@ def back_up_stopped(committee, folder):
 def test_a_restored_custodian_keeps_its_collateral(scene):
     c, signer = scene.committee, Identity.generate()
     now = int(c.clock.now)
-    appointment = appoint(signer, [c.operator.identity], now)
+    unbound = peek_bulletin(appoint(signer, [c.operator.identity], now))
+    appointment = sign_bulletin(replace(unbound, cluster_id=c.roster.cluster_id), [c.operator.identity])
     old, new = (sign_bundle(CUSTODIANS, {}, appointment, signer, version=each, now=now) for each in (1, 2))
     c.nodes[ME].collateral.take(new)
-    let_ledger_decide(c)
     enter(c, *disks.offers(c))
     assert (known := c.nodes[ME].collateral.digest)
     node = disks.restore(scene, restoring.back_up(c, ME))
@@ -81,7 +83,6 @@ def test_a_bundle_that_arrives_during_a_comparison_is_compared_too(vendors, monk
 
 def test_a_backup_names_the_installed_document_that_it_lacks(scene, tmp_path):
     c = scene.committee
-    let_ledger_decide(c)
     c.close()
     c.clock.now = int(time.time())
     leave_document(c.directory(ME), policy(c, 5, FORBID, c.operator.identity))
@@ -115,7 +116,6 @@ def test_a_restore_says_that_the_policy_signers_no_longer_follow_their_file(scen
 
 def test_a_restore_accepts_no_policy_that_the_admin_has_left_waiting(scene):
     c = scene.committee
-    let_ledger_decide(c)
     enter(c, *disks.offers(c))
     c.nodes[ME].bulletins.accept(policy(c, 5, FORBID, c.operator.identity))
     DocumentReview(c.nodes[ME].config).choose("review")

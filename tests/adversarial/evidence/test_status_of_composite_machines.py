@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def world(tmp_path):
     made = outlook.World(tmp_path)
-    made.last = {}
+    made.last = {document.kind: document.digest for document in map(peek_bulletin, made.committee.founding[1:])}
     for node in made.nodes.values():
         DocumentReview(node.config).choose("automatic")
     yield made

@@ -17,11 +17,11 @@ from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.job.data_notice import DataNotice, slots_file
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
 from keyquorum_core.operators.roster import ROSTER_TYPE_3
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.logs.large_contents import edited, large_certificate, strangers_transfer
 from tests.support.logs.large_contents import enter as report
 from tests.support.logs.lying_offers import QUOTA, scene
-from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.changes import enter
 
 __all__ = ["scene"]
 pytestmark = pytest.mark.slow
@@ -29,8 +29,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def committee(tmp_path):
-    made = build_committee(tmp_path / "cluster")
-    let_ledger_decide(made)
+    made = found_committee(tmp_path / "cluster")
+    made.open_all()
     yield made
     made.close()
 

@@ -7,7 +7,8 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.policy.bundle import PolicyBundle
-from tests.support.boards.reviews import change, complete, question, scene
+from tests.support.bed.operator_changes import operators_change
+from tests.support.boards.reviews import complete, question, scene
 from tests.support.ceremonies import Destroy, Make, Rebuild, refused
 from tests.support.policies import ALLOW_ALL
 from tests.support.restores.custodians import ME, restore
@@ -70,7 +71,9 @@ def test_a_restored_custodians_policy_judges_a_newcomer_to_a_key_that_it_lacks(s
     rule += ' when { principal.jurisdiction == "US" };'
     enter(
         committee,
-        change(committee, "policy", PolicyBundle.make("custodian", [ME], {"a.cedar": ALLOW_ALL + rule}).body()),
+        operators_change(
+            committee, "policy", PolicyBundle.make("custodian", [ME], {"a.cedar": ALLOW_ALL + rule}).body()
+        ),
     )
     next_roster(committee, add=("us-1", "US"))
     vouch(committee)

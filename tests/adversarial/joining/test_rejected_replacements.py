@@ -25,10 +25,11 @@ from keyquorum_core.crypto.signing import peek_payload, sign
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.ceremonies.make import Shared
+from tests.support.bed import cluster
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy, Make, Rebuild, approve, derived, refused
-from tests.support.custodian import build_committee, new_roster
-from tests.support.scenes.ceremony_scene import open_scene
-from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.changes import enter
 from tests.support.scenes.promises import FIVE, open_committee
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import asked, next_roster, vouch
@@ -42,7 +43,6 @@ NEW = "is-1"
 def replaced(folder, size):
     """The roster has other keys for NEW. The ledger has epoch 2, and its rotation is due."""
     with open_committee(folder, size, KeyPolicy(rotate_after_seconds=60)) as (committee, clock):
-        let_ledger_decide(committee)
         enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
         committee.close()
         shutil.rmtree(committee.directory(NEW))
@@ -111,13 +111,13 @@ def test_a_rejected_replacement_gets_no_seeds_by_a_rotation_and_a_repair(tmp_pat
 
 
 async def test_an_honest_coordinator_repairs_no_replacement_without_admins(tmp_path):
-    committee = build_committee(tmp_path / "committee", FIVE, {"at_least": 3})
-    committee.open_all()
-    committee.generate()
-    committee.close()
-    shutil.rmtree(committee.directory(NEW))
-    new_roster(committee, replace=NEW)
-    async with open_scene(committee, tmp_path / "coordinator") as scene, asyncio.timeout(90):
+    committee = found_committee(tmp_path / "committee", FIVE, {"at_least": 3})
+    async with with_coordinator(committee, tmp_path / "coordinator") as scene, asyncio.timeout(90):
+        await scene.generate()
+        await scene.down(NEW)
+        shutil.rmtree(committee.directory(NEW))
+        await cluster.next_roster(scene, replace=NEW)
+        scene.approve(NEW)
         await scene.run(Make.rotate(committee, "key-1").plan)
         store = committee.nodes[NEW].keystore
         while not store.epochs() and not asked(committee.nodes["ch-1"], "replace"):

@@ -1,21 +1,18 @@
 """Several witnesses, and a restored custodian that returns without some testimonies."""
 
 import shutil
-from contextlib import suppress
-from dataclasses import replace
 
 import pytest
 
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity, merge
-from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.roster import RELEASE
+from keyquorum_core.errors import Reason
 from tests.support.ceremonies import Destroy, refused
 from tests.support.data_sets import FIVE
-from tests.support.restores.custodians import ME, bring_back, hear, listed, offers, return_with, scene, withdrawal
+from tests.support.restores.custodians import ME, listed, offers, return_with, scene, withdrawal
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import ask, enter, let_ledger_decide
+from tests.support.scenes.changes import ask, enter
 from tests.support.scenes.transitions import (
     DAY,
     add_witness,
@@ -34,10 +31,11 @@ pytestmark = pytest.mark.slow
 def with_witnesses(c, count):
     """Every roster that a restored custodian looks at has them."""
     names = [f"w{n}" for n in range(count)]
-    next_roster(c, witnesses=tuple(add_witness(c, name) for name in names), entered=False)
-    next_roster(c, witnesses=c.roster.independent, oldest_release=RELEASE)
-    vouch(c, keys=names)
-    enter(c, *offers(c), cosigners=c.ids)
+    witnesses = tuple(add_witness(c, name) for name in names)
+    for _ in range(2):
+        next_roster(c, witnesses=witnesses)
+        vouch(c, keys=names)
+        enter(c, *offers(c), cosigners=c.ids)
     return names
 
 
@@ -71,7 +69,7 @@ def test_a_return_without_a_testimony_undoes_no_decided_withdrawal(scene, count)
     del fork.witnesses[honest]
     c.nodes.pop(honest).close()  # it gets no request
     scene.node, scene.evidence = c.nodes[ME], c.evidence(scene.worker, Identity.generate())
-    refused(Reason.STALE, scene.node.gate.release, scene.request(grant=grant))
+    refused(Reason.LEDGER_UNWITNESSED, scene.node.gate.release, scene.request(grant=grant))
     assert not serving(c, [ME])
 
 
@@ -130,25 +128,3 @@ def test_a_return_without_a_testimony_carries_out_an_erasure(scene):
     restore_beside(c, backup, c.ids[2])
     vouch(c, keys=["w0", "w1"])
     assert not c.nodes[ME].keystore.select("SELECT 1 FROM seeds")
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("then", ["testifies", "is silent"])
-def test_a_late_testimony_of_a_destruction_counts_whatever_the_liar_does(scene, monkeypatch, then):
-    c = scene.committee
-    (_, honest, liar), backup = c.ids, restoring.back_up(c, ME)
-    Destroy(c, "key-1", 1).approve().erase()
-    let_ledger_decide(c)
-    enter(c, *(each for each in offers(c) if name_of(each).topic.kind != "old-epochs"))
-    bring_back(scene, backup)
-    known = c.nodes[liar].restoration.known
-    monkeypatch.setattr(c.nodes[liar].restoration, "known", lambda to="": replace(known(to), epochs={}))
-    return_with(c, liar)
-    vouch(c)
-    for node in c.nodes.values():
-        if asked(node, "lost-custodian"):
-            approve(node, "lost-custodian")
-    vouch(c)
-    with suppress(KeyquorumError):
-        hear(c, honest, *[liar] * (then == "testifies"))
-    refused(Reason.KEY_STATE, scene.node.gate.release, c.owner_request())

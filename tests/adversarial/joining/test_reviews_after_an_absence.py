@@ -10,6 +10,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.trust.review import DocumentReview
+from tests.support.bed.operator_changes import operators_change
 from tests.support.boards.reviews import change, complete, question, scene
 from tests.support.ceremonies import Make, refused
 from tests.support.policies import ALLOW_ALL
@@ -50,7 +51,7 @@ def test_an_absent_custodians_policy_sees_the_age_of_the_epoch_in_force(scene):
     complete(Make(committee, committee.plan("key-2")))
     young = '@id("young") forbid (principal, action == Action::"rotate", resource) when { resource.age_seconds < 60 };'
     bundle = PolicyBundle.make("custodian", committee.ids, {"a.cedar": ALLOW_ALL + young})
-    enter(committee, change(committee, "policy", bundle.body()))
+    enter(committee, operators_change(committee, "policy", bundle.body()))
     committee.clock.now += 100
     complete(Make.rotate(committee, "key-2", present=committee.ids[1:]))
     again = Make.rotate(committee, "key-2", kind=Kind.GENERATE)

@@ -67,5 +67,4 @@ def test_every_custodian_judges_alike_after_growth(scene, tmp_path, monkeypatch,
         rights.require_grant(scene.header, Grant.peek(present), c.clock.now)
         rights.require_service(*running)
         refused(Reason.REVOKED, rights.require_service, *ended)
-        for each in (revoked, scene.old_revoked):
-            refused(Reason.REVOKED, rights.require_grant, scene.header, Grant.peek(each), c.clock.now)
+        refused(Reason.REVOKED, rights.require_grant, scene.header, Grant.peek(revoked), c.clock.now)

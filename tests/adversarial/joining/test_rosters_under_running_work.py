@@ -7,14 +7,12 @@ from dataclasses import replace
 import pytest
 
 import keyquorum.aio
-from keyquorum.cluster.connection import Connection
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
-from keyquorum_protos.v1 import changes_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
 from tests.support.bed.cluster import (
@@ -31,10 +29,9 @@ from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import forge, stub, zeros
 from tests.support.keys.epochs import DAY, call, committee
 from tests.support.keys.invented_epochs import WorkerLink
-from tests.support.keys.older_cluster import older
 from tests.support.scenes.transitions import enter_offers, vouch
 
-__all__ = ["committee", "older", "running_cluster", "scene"]
+__all__ = ["committee", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -63,40 +60,33 @@ async def test_a_running_client_reads_data_of_a_roster_that_its_copied_profile_s
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("upgraded", [False, True])
 @pytest.mark.parametrize("change", [{"rule": {"at_least": 3}}, {"add": ("ch-2", "CH"), "rule": {"at_least": 3}}])
-async def test_an_honest_job_on_a_retired_epoch_outlasts_a_new_committee(older, upgraded, change):
-    if upgraded:
-        await next_roster(older, oldest_release=RELEASE)
-    await older.run(await older.plan(Kind.ROTATE))
-    true = (await older.running.server.ceremonies.key("key-1", 2)).certificate
-    rules = rules_of(pb.Job(certificate=true), peek_certificate(true).plan, older.committee.roster)
-    await older.run(await older.plan(Kind.ROTATE))
-    await next_roster(older, oldest_release=RELEASE, **change)
-    await confirm(WorkerLink(older), rules, older.committee.roster, patience=3)
-
-
-async def test_a_dropped_limit_is_not_reported_although_an_equal_one_was_decided_before(scene, monkeypatch):
+async def test_an_honest_job_on_a_retired_epoch_outlasts_a_new_committee(scene, change):
     await scene.run(await scene.plan(Kind.ROTATE))
-    honest = Connection.unary
+    true = (await scene.running.server.ceremonies.key("key-1", 2)).certificate
+    rules = rules_of(pb.Job(certificate=true), peek_certificate(true).plan, scene.committee.roster)
+    await scene.run(await scene.plan(Kind.ROTATE))
+    await next_roster(scene, **change)
+    link = WorkerLink(scene)
+    await confirm(link, rules, scene.committee.roster, patience=3)
+    assert link.calls
 
-    async def dropping(self, method, request, **options):
-        if isinstance(request, changes_pb2.EnterChangeRequest):
-            request.content = first.setdefault("content", request.content)
-        return await honest(self, method, request, **options)
+
+async def test_a_dropped_limit_is_not_reported_although_an_equal_one_was_decided_before(scene):
+    await scene.run(await scene.plan(Kind.ROTATE))
+
+    def enter_first_again(request):
+        request.content = first.setdefault("content", request.content)
 
     async with program(scene) as client:
         cipher, first = client.cipher("key-1", **ABOUT), {}
-        with monkeypatch.context() as patch:
-            patch.setattr(Connection, "unary", dropping)
+        with scene.wire.rewrite_requests("Changes/Enter", enter_first_again):
             await cipher.set_oldest(2)
         await cipher.set_oldest(1)
         await next_roster(scene)
         follow(scene, client.profile.path)
-        with monkeypatch.context() as patch:
-            patch.setattr(Connection, "unary", dropping)
-            with pytest.raises(keyquorum.KeyquorumError):
-                await cipher.set_oldest(2)
+        with scene.wire.rewrite_requests("Changes/Enter", enter_first_again), pytest.raises(keyquorum.KeyquorumError):
+            await cipher.set_oldest(2)
         assert (await cipher.state()).oldest == 1
         await cipher.set_oldest(2)  # the coordinator is honest again
         assert (await cipher.state()).oldest == 2

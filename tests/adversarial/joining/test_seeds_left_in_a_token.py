@@ -11,6 +11,7 @@ from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.trust.owners import load_operators
+from tests.support.bed.committee import commit_roster
 from tests.support.ceremonies import CONTEXT, Destroy, Make, Rebuild, approve
 from tests.support.keys.tokens import ME, clock, committee, custodians, token
 from tests.support.outside.softhsm import MODULE, PIN
@@ -31,11 +32,12 @@ def test_a_custodian_that_is_restored_into_its_token_does_not_hide_seeds_of_a_de
     given = io.BytesIO(backup), restoring.KEY, folder, wrapping, load_operators(operators), operators.read_bytes()
     made = restore(*given, now=committee.clock(), changes={"pkcs11_module": MODULE})
     restoring.enrol(committee, made.card.custodian)
-    committee.open_all()
+    commit_roster(committee)
     node = committee.nodes[ME]
     restoring.approve(node)
     nonce, _ = node.restoration.challenge()
     node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
+    commit_roster(committee)
     rebuild = Rebuild(committee, "key-1", 1, ME, kind=Kind.REPLACE)
     for name in committee.ids:
         approve(committee, name, rebuild.envelope, rebuild.certificate)

@@ -11,13 +11,13 @@ from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support.custodian import save_keys
-from tests.support.keys import epochs as base
 from tests.support.keys import notices as r
 from tests.support.keys.notices import FILE, due, erased, notice, said
 from tests.support.keys.revoked_notices import revoking
 from tests.support.logs.continuations import continue_with
 from tests.support.scenes import transitions as t
 from tests.support.scenes.changes import enter, owners_change, show
+from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import DAY
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(params=[3, 5])
 def c(request, tmp_path):
-    for made in base.upgraded(tmp_path, request.param):
+    with open_committee(tmp_path, request.param) as (made, _):
         for node in made.nodes.values():
             DocumentReview(node.config).choose("automatic")
         yield made

@@ -1,7 +1,5 @@
 """One custodian's deeply nested message breaks neither a job nor the status."""
 
-import asyncio
-
 import pytest
 
 from keyquorum_custodian.server.calls.release_stream import Answering
@@ -31,23 +29,12 @@ def lie(scene, monkeypatch, change, when=lambda request: request.evidence):
     monkeypatch.setattr(Answering, "_released", answer)
 
 
-@pytest.mark.parametrize("depth", [100])
-async def test_a_nested_description_leaves_the_status_readable(scene, monkeypatch, depth):
-    from keyquorum_custodian.server.calls import services
-
-    real = services.CustodianService.Describe
-
-    async def describe(self, request, context):
-        made = await real(self, request, context)
-        return nested(made, depth) if self._node.config.id == "ch-1" else made
-
-    monkeypatch.setattr(services.CustodianService, "Describe", describe)
-    await scene.down("ch-1")
-    await scene.up("ch-1")
-    await asyncio.sleep(3)
-    await scene.running.server.fanout.probe_all()
-    async with connect(scene) as client:
-        assert len((await client.status()).custodians) == 3
+async def test_a_nested_description_leaves_the_status_readable(scene):
+    with scene.wire.rewrite("Custodian/Describe", lambda made: made.CopyFrom(nested(made, 100)), at="ch-1") as calls:
+        await scene.running.server.fanout.probe_all()
+        async with connect(scene) as client:
+            assert len((await client.status()).custodians) == 3
+    assert calls
 
 
 def grouped(made, depth):

@@ -19,7 +19,6 @@ from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.plaintext import unpack
 from tests.support.bed.cluster import ABOUT, call_newest, connect, fails, running_cluster
 from tests.support.ceremonies import refused
-from tests.support.keys.earlier_quorums import on_wire
 from tests.support.rights.owners_changes import Scene
 from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import enter
@@ -93,17 +92,16 @@ async def test_a_running_client_puts_nothing_under_a_retired_epoch(owners, folde
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("form", ["model", "alice/model", "{id}", "alice/{id}"])
-async def test_a_hidden_service_is_revoked_by_each_of_its_names(owners, folder, monkeypatch, form):
+async def test_a_hidden_service_is_revoked_by_each_of_its_names(owners, folder, form):
     seen = []
 
-    def hide(request, answer):
-        if type(request).__name__ == "ListServicesRequest":
-            seen.extend(each.manifest for each in answer.services)
-            del answer.services[:]
+    def hide(answer):
+        seen.extend(each.manifest for each in answer.services)
+        del answer.services[:]
 
     async with connect(owners.scene) as client:
         made = await client.service_create(folder, **TERMS)
-        on_wire(monkeypatch, hide)
+        owners.scene.wire.rewrite("Services/List", hide)
         await client.services()
         service = peek_manifest(seen[0]), bytes.fromhex(made.manifest_sha256)
         await owners.expect(service, runs=True)

@@ -70,7 +70,7 @@ def test_a_returned_custodian_serves_no_replaced_policy(cluster, strict):
 
 @pytest.mark.sampled(1)
 def test_its_admin_can_install_a_later_policy(cluster, strict):
-    cluster.node.bulletins.accept(cluster.policy("medical"))
+    cluster.node.bulletins.accept(cluster.policy("medical", replaces=""))
     assert (cluster.ask(), cluster.ask("medical")) == (None, Reason.POLICY)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from contextlib import nullcontext
 from unittest.mock import Mock
 
@@ -20,9 +19,9 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
-from keyquorum_core.legacy.signed_notices import sign_notice
 from keyquorum_custodian.decide.release.new_data import for_new_data
 from keyquorum_custodian.trust.data_notices import dependents
+from tests.support.bed.committee import change_roster
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived, refused
 from tests.support.custodian import new_roster
 from tests.support.keys.epochs import (
@@ -40,8 +39,7 @@ from tests.support.keys.epochs import (
     notice,
     plant,
 )
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
-from tests.support.scenes.promises import open_committee
+from tests.support.scenes.changes import ask, enter, owners_change, show
 from tests.support.scenes.transitions import next_roster
 
 __all__ = ["committee", "due", "five"]
@@ -136,25 +134,7 @@ def test_a_certificate_that_was_kept_back_until_the_next_roster_is_void(committe
 # -- invented epochs ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.quick
-@pytest.mark.parametrize("ledger_decides", [True, False])
-def test_a_quorum_of_an_earlier_roster_cannot_plant_an_epoch(tmp_path, ledger_decides):
-    """The rule has become "3 of 3", so is-1 and no-1 are no quorum any more."""
-    with open_committee(tmp_path) as (committee, _):
-        first = committee.roster
-        found, envelope, seeds = invented(committee, first, 2**53 - 1)
-        committee.close()
-        new_roster(committee, rule={"at_least": 3})
-        if ledger_decides:
-            let_ledger_decide(committee)
-            enter(committee, envelope)
-            assert not is_valid(committee, envelope)
-        committee.open_all()
-        assert "too few custodians vouch" in refused(Reason.CEREMONY, plant, committee, found, envelope, seeds).message
-        assert epochs(committee) == [(1, "active")]
-
-
-@pytest.mark.parametrize("since", ["both were replaced", "the cluster has grown"])
+@pytest.mark.parametrize("since", ["both were replaced", "the cluster has grown", "the rule is stricter"])
 def test_a_former_quorum_plants_no_epoch_in_a_ledger_that_has_its_roster(committee, since):
     found, envelope, seeds = invented(committee, committee.roster, 2)
     if since == "both were replaced":
@@ -162,6 +142,8 @@ def test_a_former_quorum_plants_no_epoch_in_a_ledger_that_has_its_roster(committ
             committee.close()
             committee.directory(name).rename(committee.folder / f"lost-{name}")
             next_roster(committee, replace=name)
+    elif since == "the rule is stricter":
+        change_roster(committee, rule={"at_least": 3})
     else:
         next_roster(committee, add=("ch-2", "CH"))
         next_roster(committee, add=("jp-1", "JP"), rule={"at_least": 3})
@@ -174,8 +156,10 @@ def test_a_former_quorum_plants_no_epoch_in_a_ledger_that_has_its_roster(committ
 @pytest.mark.quick
 @pytest.mark.parametrize("roster", ["an earlier one", "the present one"])
 def test_an_epoch_that_the_ledger_lacks_is_not_repaired(committee, roster):
+    earlier = committee.roster
+    change_roster(committee)
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
-    found, envelope, seeds = invented(committee, committee.first if roster == "an earlier one" else committee.roster, 3)
+    found, envelope, seeds = invented(committee, earlier if roster == "an earlier one" else committee.roster, 3)
     enter(committee, envelope)
     assert not is_valid(committee, envelope)
     refused(Reason.LEDGER_UNWITNESSED, plant, committee, found, envelope, seeds)
@@ -314,18 +298,6 @@ def test_only_an_operator_cancels_a_rotation(committee, by, consent):
     enter(committee, cancellation(committee, make.id, signer, consent=consent))
     enter_backdated(committee, make.certificate, 1)
     assert epochs(committee) == ([(1, "active")] if by == "operator" else ROTATED)
-
-
-def test_with_an_older_roster_a_cancelled_consent_still_refuses_notices(tmp_path):
-    with open_committee(tmp_path) as (committee, clock):
-        Make.rotate(committee, "key-1").activate()
-        clock.now += 31 * DAY
-        committee.nodes["ch-1"].ceremonies.cancel(by_policy(committee).propose().id)
-        late = DataNotice("demo", "key-1", 1, "alice", clock.now * 1000, REGISTER, ("ab" * 32,))
-        keep = committee.nodes["ch-1"].data_notices.keep
-        refused(Reason.KEY_STATE, keep, sign_notice(late, committee.owner.identity))
-        clock.now += 9 * DAY
-        assert keep(sign_notice(dataclasses.replace(late, number=clock.now * 1000), committee.owner.identity))
 
 
 @pytest.mark.parametrize(("key", "epoch"), [("key-1", 2), ("no-key-yet", 1)])

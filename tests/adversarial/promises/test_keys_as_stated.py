@@ -19,9 +19,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.keys import record
 from keyquorum.cluster.profile import load_profile
 from keyquorum.console.views import Views
-from keyquorum.data.key_requests import derive
 from keyquorum.jobs.packed.committee import fetch_committee, open_committee
-from keyquorum_coordinator.api.messages import ceremony_event
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
@@ -36,14 +34,11 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import RELEASE, EnrolmentCard, make_card, sign_roster
+from keyquorum_core.operators.roster import EnrolmentCard, make_card, sign_roster
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from keyquorum_protos.v1.changes_pb2 import StateResponse
-from keyquorum_protos.v1.coordinator_pb2 import Key
-from keyquorum_protos.v1.ledger_copies_pb2 import SignedStatement
+from keyquorum_protos.v1.coordinator_pb2 import Key, ListKeysResponse
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.bed.cluster import (
     ABOUT,
@@ -56,16 +51,24 @@ from tests.support.bed.cluster import (
     printed,
     running_cluster,
     scene,
+    without_previous_rules,
+)
+from tests.support.bed.lies import (
+    withhold_statements,
 )
 from tests.support.client_world import job_folder
-from tests.support.keys.older_cluster import older
+from tests.support.keys.retired_epochs import refuses_new_work_under_epoch_1
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["older", "running_cluster", "scene"]
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
-async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(scene, monkeypatch, tmp_path):
+async def hang(*_):
+    await asyncio.Event().wait()
+
+
+async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(scene, monkeypatch):
     honest = Driver.ask
 
     async def nothing(*_):
@@ -94,15 +97,18 @@ async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_
         asked.append(made.plan.epoch)
         await honest(self, made)
 
-    def event(progress):
-        stated = dict(progress.statements)
-        if stated and lie == "one is missing":
-            stated.popitem()
-        replayed.update({} if replayed else stated)
-        return ceremony_event(dataclasses.replace(progress, statements=replayed if lie == "older" else stated))
+    def edit(event):
+        if not event.statements:
+            return
+        if not replayed:
+            replayed.update(event.statements)
+        if lie == "one is missing":
+            del event.statements["no-1"]
+        if lie == "older":
+            event.statements.update(replayed)
 
     monkeypatch.setattr(NewEpoch, "_require_decided", ask_again)
-    monkeypatch.setattr("keyquorum_coordinator.api.services.ceremony_event", event)
+    scene.wire.rewrite("Keys/RunCeremony", edit)
     async with connect(scene) as client:
         for lie in ("none", "one is missing", "older", "late"):
             monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", -1 if lie == "late" else 3600)
@@ -110,35 +116,9 @@ async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_
     assert asked == [3, 4, 5]
 
 
-@pytest.mark.parametrize("rotated", ["before the upgrade", "after the upgrade"])
-async def test_nothing_new_goes_under_a_retired_epoch(older, monkeypatch, tmp_path, rotated):
-    if rotated == "before the upgrade":
-        await older.run(await older.plan(Kind.ROTATE))
-    await next_roster(older, oldest_release=RELEASE)
-    if rotated == "after the upgrade":
-        await older.run(await older.plan(Kind.ROTATE))
-    call_newest(older, monkeypatch, 1)
-    async with connect(older) as client:
-        await fails(Reason.EPOCH, client.encrypt("key-1", io.BytesIO(b"new"), io.BytesIO(), **ABOUT))
-        await fails(Reason.EPOCH, client.data_key("key-1", **ABOUT))
-        await fails(Reason.EPOCH, client.key_export("key-1"))
-        await fails(Reason.EPOCH, client.submit(job_folder(tmp_path / "job"), key="key-1"))
-        assert (await client.key("key-1", 1)).state == "retired"
-        monkeypatch.setattr("keyquorum.cluster.keys.fetch_epochs", AsyncMock(return_value=()))
-        await fails(Reason.EPOCH, client.key_epochs("key-1"))
-        asking = derive(client._session, "data", "x", key="key-1", export_control="", epoch=1, new_data=True, **ABOUT)
-        await fails(Reason.KEY_STATE, asking)
-
-
-async def test_with_an_older_roster_a_retired_epoch_is_refused_or_named_in_a_warning(older, monkeypatch, caplog):
-    async with connect(older) as client, connect(older) as other:
-        assert (await client.key_rotate("key-1")).epoch == 2
-        call_newest(older, monkeypatch, 1)
-        await fails(Reason.EPOCH, client.encrypt("key-1", io.BytesIO(b"new"), io.BytesIO(), **ABOUT))
-        refuse = AsyncMock(side_effect=UnavailableError(Reason.UNSUPPORTED, "no sealing key"))
-        monkeypatch.setattr(older.running.server.sealing_keys, "get", refuse)
-        await other.encrypt("key-1", io.BytesIO(b"new"), io.BytesIO(), **ABOUT)
-    assert "Only the coordinator says that epoch 1 is the newest" in caplog.text
+async def test_nothing_new_goes_under_a_retired_epoch(scene, monkeypatch, tmp_path):
+    await scene.run(await scene.plan(Kind.ROTATE))
+    await refuses_new_work_under_epoch_1(scene, monkeypatch, tmp_path)
 
 
 async def test_a_client_that_knows_the_old_epoch_moves_to_the_new_one(scene):
@@ -176,15 +156,12 @@ async def test_a_job_that_begins_under_the_last_known_epoch_gets_no_files_if_it_
 async def test_a_job_under_an_epoch_that_is_not_confirmed_does_not_wait_for_the_coordinator(
     scene, tmp_path, monkeypatch
 ):
-    async def hang(*_):
-        await asyncio.Event().wait()
-
     monkeypatch.setattr("keyquorum.jobs.newest_epoch._LAST_CALL_SECONDS", 0)
     async with connect(scene) as client, connect(scene) as operator:
         await client.key("key-1")
         await operator.key_rotate("key-1")
         call_newest(scene, monkeypatch, 1)
-        monkeypatch.setattr(scene.running.server.job_requests, "require_releasable", hang)
+        scene.wire.rewrite_requests("Jobs/Submit", hang)
         await fails(Reason.EPOCH, client.submit(job_folder(tmp_path / "job"), key="key-1"))
 
 
@@ -210,32 +187,19 @@ async def test_a_quorum_confirms_a_known_epoch_and_all_are_asked_if_it_does_not(
     assert short < quorum < everyone == len(scene.committee.ids)
 
 
-async def test_a_custodian_that_hangs_does_not_delay_a_look_up(scene, monkeypatch):
-    async def hang(*_, **__):
-        await asyncio.Event().wait()
-
-    def stub(link, honest=Link.ledger_copies.fget):
-        found = honest(link)
-        if link.id == "no-1":
-            found.State = hang
-        return found
-
-    monkeypatch.setattr(Link, "ledger_copies", property(stub))
+async def test_a_custodian_that_hangs_does_not_delay_a_look_up(scene):
+    scene.wire.rewrite_requests("LedgerCopies/State", hang, at="no-1")
     async with connect(scene) as client:
         assert (await client.key("key-1")).epoch == 1
         assert [each.serving for each in (await client.status()).custodians] == [True, True, False]
 
 
-async def test_an_error_about_the_sealing_key_selects_no_other_format(scene, monkeypatch):
+async def test_an_error_about_the_sealing_key_selects_no_other_format(scene):
     async with connect(scene) as client:
         for reason in (Reason.UNSUPPORTED, Reason.NO_QUORUM):
-
-            async def refuse(*_, reason=reason):
-                raise UnavailableError(reason, "no sealing key")
-
-            monkeypatch.setattr(scene.running.server.sealing_keys, "get", refuse)
             out = io.BytesIO()
-            error = await fails(reason, client.encrypt("key-1", io.BytesIO(b"new"), out, **ABOUT))
+            with scene.wire.drop("Sealing/GetKey", error=UnavailableError(reason, "no sealing key")):
+                error = await fails(reason, client.encrypt("key-1", io.BytesIO(b"new"), out, **ABOUT))
             assert not out.getvalue()
         assert "--data-key" in error.next_step
         assert (await client.encrypt("key-1", io.BytesIO(b"new"), out, data_key=True, **ABOUT)).sealed is None
@@ -263,19 +227,16 @@ async def test_a_notice_that_overtakes_an_erasure_cancels_its_ceremony(scene, mo
         await fails(Reason.KEY_STATE, client.data_register("short", 1, ["cd" * 32]))
 
 
-async def test_the_status_shows_what_custodians_signed(scene, monkeypatch):
+async def test_the_status_shows_what_custodians_signed(scene):
     server = scene.running.server
     async with connect(scene) as client:
         before = await server.status_reporter.status()
         await client.key_rotate("key-1")
         await client.key_create("key-2")
-
-        async def replay(_known=""):
-            return before
-
-        monkeypatch.setattr(server.status_reporter, "status", replay)
-        monkeypatch.setattr("keyquorum.admin.status.keys.fetch_epochs", None)  # no certificate is needed
-        status = await client.status()
+        scene.wire.rewrite("Cluster/Status", lambda answer: answer.CopyFrom(before))
+        with scene.wire.record("Keys/ListEpochs") as fetched:
+            status = await client.status()
+        assert not fetched, "no certificate is needed"
         rows = [(each.key_id, each.epoch, each.state, each.verified) for each in status.keys]
         assert rows == [("key-1", 2, "active", True), ("key-1", 1, "retired", True), ("key-2", 1, "active", True)]
         assert status.keys[0].record == await client.key("key-1")
@@ -294,9 +255,13 @@ async def test_the_status_shows_what_custodians_signed(scene, monkeypatch):
         assert not (await client.status()).healthy
 
 
-async def test_no_invented_outage_is_marked_as_verified(scene, monkeypatch):
+async def test_no_invented_outage_is_marked_as_verified(scene):
     """All custodians serve, and sign that. The coordinator says that it has paused them."""
-    reporter = scene.running.server.status_reporter
+
+    def call_paused(status):
+        for custodian in status.custodians:
+            custodian.health.circuit = "open"
+
     async with connect(scene) as client:
         views = Views(Mock(client=AsyncMock(return_value=client)), Mock())
 
@@ -307,25 +272,16 @@ async def test_no_invented_outage_is_marked_as_verified(scene, monkeypatch):
 
         facts = ["no quorum", "are available", "paused", "Readiness"]
         assert await unverified() == []
-        lie = await reporter.status()
-        for each in lie.custodians:
-            each.health.circuit = "open"
-        monkeypatch.setattr(reporter, "status", AsyncMock(return_value=lie))
+        scene.wire.rewrite("Cluster/Status", call_paused)
         assert await unverified() == facts
         assert "failures*" in printed(await client.status())
 
 
-async def test_the_list_of_keys_has_what_the_coordinator_left_out(scene, monkeypatch):
+async def test_the_list_of_keys_has_what_the_coordinator_left_out(scene):
     await scene.generate("key-2")
-    ceremonies = scene.running.server.ceremonies
-    earlier = await ceremonies.keys("key-1", certificates=True)
+    earlier = ListKeysResponse(keys=await scene.epochs("key-1"))
     await scene.run(await scene.plan(Kind.ROTATE))
-    honest = ceremonies.keys
-
-    async def keys(*arguments, **options):
-        return earlier if options.get("newest") else await honest(*arguments, **options)
-
-    monkeypatch.setattr(ceremonies, "keys", keys)
+    scene.wire.rewrite("Keys/List", lambda answer: answer.CopyFrom(earlier))
     async with connect(scene) as client:
         assert [(each.key_id, each.epoch) for each in await client.keys()] == [("key-1", 2), ("key-2", 1)]
         await scene.down("no-1")
@@ -357,48 +313,40 @@ async def test_one_quorum_confirms_active_epochs_and_all_are_asked_if_it_does_no
         assert (await client.key("key-1", 1)).state == "retired"
 
 
-async def test_decrypt_signs_nothing_unless_a_quorum_confirms_the_epoch(scene, monkeypatch, tmp_path):
+async def test_decrypt_signs_nothing_unless_a_quorum_confirms_the_epoch(scene, tmp_path):
     await scene.run(await scene.plan(Kind.ROTATE))
     async with connect(scene) as client:
         assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
-    monkeypatch.setattr(scene.running.server.changes, "ask", AsyncMock(return_value=StateResponse()))
-    monkeypatch.setattr("keyquorum.data.sealed.opening.sign_key_request", sign := Mock())
+    withhold_statements(scene, *scene.committee.ids)
     async with connect(scene) as client:
-        await fails(Reason.NO_QUORUM, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
-    assert not sign.called
+        with scene.wire.record("Keys/Derive") as signed_requests:
+            await fails(Reason.NO_QUORUM, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
+    assert not signed_requests
     assert not (tmp_path / "plain").exists()
 
 
-async def test_a_coordinator_cannot_change_what_a_custodian_attached(scene, monkeypatch):
-    changes = scene.running.server.changes
-    honest = changes.ask
-
-    async def ask(question, *handles, **how):
-        answer = await honest(question, *handles, **how)
+async def test_a_coordinator_cannot_change_what_a_custodian_attached(scene):
+    def edit(answer):
         for digest, data in list(answer.contents.items()):
             answer.contents[digest] = data.replace(b"key-1", b"key-9")
-        return answer
 
-    monkeypatch.setattr(changes, "ask", ask)
+    scene.wire.rewrite("Changes/State", edit)
     async with connect(scene) as client:
         status = await client.status()
     assert (status.healthy, [each.key_id for each in status.keys]) == (False, ["key-1"])
 
 
-async def test_the_status_names_missing_promises_and_a_key_that_takes_no_new_work(older):
-    async with connect(older) as client:
-        status = await client.status()
-    assert (status.healthy, status.verified) == (True, False)
-    assert "keyquorum roster change --oldest-release 0.4" in printed(status)
-    await next_roster(older, oldest_release=RELEASE, rule={"at_least": 3})
-    async with connect(older) as client:
+async def test_the_status_names_a_key_that_takes_no_new_work(scene, monkeypatch):
+    without_previous_rules(monkeypatch)
+    await next_roster(scene, rule={"at_least": 3})
+    async with connect(scene) as client:
         status = await client.status()
     assert not status.healthy
     assert re.match(r"failing: key \S+ takes no new work", printed(status))
     assert "keyquorum key rotate key-1 --fresh" in printed(status)
 
 
-async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scene, monkeypatch):
+async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scene):
     committee, before = scene.committee, scene.committee.quorum
     await scene.generate("key-3")
     plan = committee.plan("key-2", 2, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1))
@@ -409,14 +357,12 @@ async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scen
     async with connect(scene) as client:
         await client.key_create("key-2")
         assert (await client.key_rotate("key-2")).quorum != before
-    ceremonies = scene.running.server.ceremonies
-    honest = ceremonies.key
 
-    async def key(key_id, number=0):
-        found = await honest(key_id, number)
-        return dataclasses.replace(found, certificate=forged) if key_id == "key-2" else found
+    def forge(key):
+        if key.key_id == "key-2":
+            key.certificate = forged
 
-    monkeypatch.setattr(ceremonies, "key", key)
+    forgery = scene.wire.rewrite("Keys/Get", forge)
     async with connect(scene) as client:
         session, connection = client._session, client._session.connection("owner")
         await fails(Reason.EPOCH, session.made_for(connection, "key-2", 2))
@@ -427,8 +373,8 @@ async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scen
             assert open_committee(proof, job, committee.roster).quorum == before
         job = JobBinding("a" * 26, bytes(32), "key-2", 2)
         await fails(Reason.EPOCH, fetch_committee(connection, client.profile, job))
-    monkeypatch.setattr(ceremonies, "key", honest)
-    monkeypatch.setattr(scene.running.server.changes, "ask", None)  # today's committee needs no statements
+    forgery.end()
+    withhold_statements(scene, *committee.ids)  # today's committee needs no statements
     async with connect(scene) as client:
         assert (await client._session.made_for(client._session.connection("owner"), "key-2", 2)).quorum != before
         assert await fetch_committee(client._session.connection("owner"), client.profile, job) is None
@@ -443,66 +389,33 @@ async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene, monkeypatc
         found.RevokeGrant = AsyncMock(return_value=pb.GrantReceipt(receipt=receipt))
         return found
 
-    def copies(link, honest=Link.ledger_copies.fget):
-        return (
-            Mock(State=AsyncMock(return_value=SignedStatement(statement=huge))) if link.id == "no-1" else honest(link)
-        )
-
     monkeypatch.setattr(Link, "stub", property(stub))
     told = await tell_custodians(server.fanout, server.changes, pb.RevokeGrantRequest())
     outcome = [sorted(told.receipts), sorted(told.problems)]  # a failed assertion must not print the answer
-    monkeypatch.setattr(Link, "ledger_copies", property(copies))
+    scene.wire.rewrite("LedgerCopies/State", lambda answer: setattr(answer, "statement", huge), at="no-1")
     async with connect(scene) as client:
         found = (await client._session.changes("owner").about_owner("alice")).statements.fingerprint_of("alice")
     assert found == scene.committee.owner.identity.public.fingerprint
     assert outcome == [["ch-1", "is-1"], ["no-1"]]
 
 
-async def test_one_custodian_neither_hides_a_certificate_nor_fills_the_database(scene, monkeypatch):
+async def test_one_custodian_neither_hides_a_certificate_nor_fills_the_database(scene):
     server = scene.running.server
     real = (await server.ceremonies.key("key-1", 1)).certificate
     false = sign_many([Identity.generate()], CERTIFICATE_TYPE, peek_certificate(real).to_payload())
     liar = next(iter(server.fanout.links))
     await server.sealing_keys.get("key-1", 1)  # honest answers fit
-
-    def lying(honest, method, answer):
-        def stub(link):
-            found = honest.fget(link)
-            if link.id == liar:
-                setattr(found, method, AsyncMock(return_value=answer))
-            return found
-
-        return property(stub)
-
-    monkeypatch.setattr(Link, "stub", lying(Link.stub, "Endorse", pb.EndorseResponse(endorsement=bytes(4 << 20))))
+    scene.wire.rewrite("Custodian/Endorse", lambda answer: setattr(answer, "endorsement", bytes(4 << 20)), at=liar)
     with contextlib.suppress(KeyquorumError):  # the others may be too few to decide
         await server.sealing_keys.get("key-1", 1)
     largest = select(func.max(func.length(EndorsementRow.answer)))
     stored = await server.database.read(lambda session: session.scalar(largest))
 
-    answer = pb.GetCertificateResponse(certificate=false)
-    monkeypatch.setattr(Link, "ceremonies", lying(Link.ceremonies, "GetCertificate", answer))
+    scene.wire.rewrite("Ceremonies/GetCertificate", lambda answer: setattr(answer, "certificate", false), at=liar)
     await server.database.write(lambda session: session.execute(delete(KeyRow)))
     await server.tending._learning._learn_one("key-1", 1)
     learned = await server.database.read(lambda session: session.scalar(select(KeyRow.certificate)))
     assert (learned == real, 0 < stored < 1 << 20) == (True, True)
-
-
-async def test_the_status_lists_a_key_that_was_not_imported_until_it_is_rotated(older, monkeypatch):
-    monkeypatch.setattr(OlderEpochs, "offers", lambda *_: [])
-    scene = older
-    await next_roster(scene, oldest_release=RELEASE)
-    await scene.generate("today")
-    await next_roster(scene)
-    async with connect(scene) as client:
-        assert "keyquorum key rotate key-1" in printed(await client.status())
-    for each in (scene.committee.folder / "rosters").iterdir():  # as in the profile of someone who joined later
-        each.rename(each.parent.parent / f"hidden-{each.name}")
-    async with connect(scene) as client:
-        assert (await client.status()).older_keys == ("key-1",)
-        await client.key_rotate("key-1")
-        (missing,) = (await client.status()).not_promised
-        assert "lacks the epochs from before the upgrade" in missing
 
 
 async def test_a_profile_that_advances_verifies_certificates_again(scene):
@@ -540,7 +453,7 @@ async def test_keys_are_not_called_ready_because_the_coordinator_hides_them(scen
     assert "not serving" in await awaited_keys(scene, dataclasses.replace(honest, keys=(), custodians=silent))
 
 
-async def test_a_hidden_epoch_is_listed_all_the_same(scene, monkeypatch):
+async def test_a_hidden_epoch_is_listed_all_the_same(scene):
     """``rekey`` takes from this list which epochs a stolen folder still opens."""
     await scene.run(await scene.plan(Kind.ROTATE))
     async with connect(scene) as client:
@@ -622,18 +535,3 @@ async def test_a_hidden_epoch_of_a_small_secret_is_shown_and_released(scene):
         assert [(each.epoch, each.kept) for each in (await cipher.state()).epochs] == [(2, False), (1, True)]
         await cipher.set_oldest(2)
         assert await cipher.release_epochs() == (1,)
-
-
-async def test_an_epoch_from_before_the_upgrade_is_destroyed_only_if_no_custodian_holds_it(older, monkeypatch):
-    """``rekey`` skips a destroyed epoch, although a stolen folder has its seeds."""
-    await older.generate("short", policy=KeyPolicy(retain_seconds=0))
-    await older.run(await older.plan(Kind.ROTATE, "short"))
-    await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
-    await next_roster(older, oldest_release=RELEASE)
-    monkeypatch.setattr(
-        "keyquorum.cluster.keys.record", lambda *given: dataclasses.replace(record(*given), state="destroyed")
-    )
-    async with connect(older) as client:
-        assert [each.state for each in await client.key_epochs("short")] == ["active", "destroyed"]
-        assert [each.state for each in await client.keys()] == ["active", "active"]
-        assert (await client.key("key-1")).state == "active"

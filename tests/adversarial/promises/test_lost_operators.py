@@ -20,6 +20,7 @@ from keyquorum_core.crypto.signing import merge
 from keyquorum_core.deciding import is_deciding
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.cosignatures import Cosigner
+from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.recovery import WAITING_SECONDS
 from keyquorum_core.operators.roster import MAX_ROSTER, Operator, operators_file, peek_roster, sign_roster
 from keyquorum_core.operators.roster_entries import IndependentWitness
@@ -29,10 +30,9 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.trust.roster_files import read_next
 from tests.support.bed.clock import Clock
+from tests.support.bed.committee import commit_roster, found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import PASSPHRASE, THREE, TWO_OF_THREE, Committee, build_committee, new_roster, save_keys
-from tests.support.ledger import MemoryLog
-from tests.support.scenes.changes import let_ledger_decide
+from tests.support.custodian import PASSPHRASE, THREE, TWO_OF_THREE, Committee, new_roster, save_keys
 from tests.support.scenes.lost_operators import announce_all, install_everywhere, next_roster, offline, sign_all
 
 pytestmark = pytest.mark.slow
@@ -58,7 +58,7 @@ def clock() -> Clock:
 @pytest.fixture(scope="module", params=RULES)
 def template(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[Committee, int]:
     custodians, rule, deciding = RULES[request.param]
-    built = build_committee(tmp_path_factory.mktemp("lost"), custodians, rule, clock=Clock())
+    built = found_committee(tmp_path_factory.mktemp("lost"), custodians, rule, clock=Clock())
     built.generate()
     built.close()
     return built, deciding
@@ -66,9 +66,7 @@ def template(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 @pytest.fixture
 def committee(template: tuple[Committee, int], tmp_path: Path, clock: Clock) -> Committee:
-    copied = template[0].copy(tmp_path, clock)
-    copied.ledger = MemoryLog(copied.log, clock, dict(copied.ledger.witnesses))
-    return copied
+    return template[0].copy(tmp_path, clock)
 
 
 @pytest.fixture
@@ -126,6 +124,7 @@ def test_all_keys_work_again_under_new_operators_though_the_old_roster_expired(
     signed = sign_all(committee, envelope, deciding)
     assert approved_by(signed, committee.roster) == deciding
     install_everywhere(committee, signed, per)
+    commit_roster(committee)
     assert secrets_of(committee) == before
     released(committee)
     Make.rotate(committee, "key-1").activate()  # ordered by the new operator
@@ -181,7 +180,6 @@ def test_readers_cannot_see_the_waiting_period_but_a_replaced_roster_gets_no_suc
     committee: Committee, deciding: tuple[str, ...], per: LoadedKeys
 ) -> None:
     """Only an honest signer's clock enforces the wait. So the keys of a whole deciding set must not count for ever."""
-    let_ledger_decide(committee)
     committee.close()
     at_once = corrupt(committee, next_roster(committee, per), deciding)
     assert approved_by(at_once, committee.roster) == deciding
@@ -278,7 +276,7 @@ def test_custodians_cannot_change_anything_else_that_way(committee: Committee, p
         "quorum": {"at_least": len(old.custodians)},
         "custodians": (stranger, *old.custodians[1:]),
         "coordinator_tls": (old.custodians[0].tls_certificate,),
-        "log_key": None,
+        "log_key": LogSigner.generate("demo/another-ledger").keys,
         "log_url": "https://elsewhere.example",
         "independent": (
             IndependentWitness("w", "https://w.example", Cosigner.generate("w.example/w").witness_key.pair),

@@ -8,6 +8,7 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy, renumbered
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.ceremonies import Destroy, Make, derived, refused
+from tests.support.keys.epochs import epochs
 from tests.support.scenes.promises import open_committee
 
 pytestmark = pytest.mark.slow
@@ -36,19 +37,9 @@ def test_each_custodian_signs_one_certificate_for_an_epoch_number(tmp_path, size
         for name in committee.ids:
             refusal = refused(Reason.EXISTS, again.propose_one, name)
             assert refusal.details["next_epoch"] == "3"
-        second = next_one(committee, refusal, again)
-        second.confirm()
-        second.cancel()
-        # Wherever each is activated, every number means one epoch, and all custodians can hold both.
-        for name, make in zip(committee.ids, [first, second] * size, strict=False):
-            make.activate_one(name)
-        for make in (second, first):
-            for name in committee.ids:
-                make.activate_one(name)
-        for name in committee.ids:
-            states = [(row.epoch, row.state) for row in committee.nodes[name].keystore.epochs("key-1")]
-            assert states == [(1, "retired"), (2, "retired"), (3, "active")]
-        assert derived(committee, 2) != derived(committee, 3)
+        next_one(committee, refusal, again).activate()
+        committee.commit(first.certificate)
+        assert [epochs(committee, name) for name in committee.ids] == [[(1, "retired"), (3, "active")]] * size
         # The key stays usable: it rotates from the newest epoch, and old epochs are removed when they are due.
         clock.now += 3600
         Make.rotate(committee, "key-1", ordered_by=OrderedBy.POLICY).activate()
@@ -90,8 +81,7 @@ def test_one_custodian_that_signs_twice_does_not_help_the_coordinator(tmp_path):
             assert Reason.EXISTS in {reason for _, reason in refusals}
             assert len(refusals) >= 2
             two.cancel()
-        for name in one.present:
-            one.activate_one(name)
+        one.activate()
 
 
 @pytest.mark.quick

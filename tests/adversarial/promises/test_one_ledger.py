@@ -15,7 +15,9 @@ from keyquorum.cluster.ledger.own_witness import OwnWitness, create_witness, ope
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
 from keyquorum_core.operators.roster import IndependentWitness
-from tests.support.custodian import THREE, TWO_OF_THREE, build_committee, new_roster
+from tests.support.bed.clock import Clock
+from tests.support.bed.committee import change_roster, found_committee
+from tests.support.custodian import THREE, TWO_OF_THREE
 from tests.support.two_faced import TwoFaced
 
 pytestmark = pytest.mark.slow
@@ -27,13 +29,6 @@ THREE_OF_FIVE: Mapping[str, object] = {"at_least": 3}
 ENDED = Reason.LEDGER_UNWITNESSED
 
 
-class Clock:
-    now = 1_800_000_000
-
-    def __call__(self) -> float:
-        return self.now
-
-
 @contextmanager
 def attacked(
     folder: Path,
@@ -42,7 +37,7 @@ def attacked(
     rule: Mapping[str, object] = TWO_OF_THREE,
 ) -> Iterator[tuple[TwoFaced, Clock]]:
     clock = Clock()
-    built = build_committee(folder, committee, rule, clock=clock)
+    built = found_committee(folder, committee, rule, clock=clock)
     built.open_all()
     built.generate()
     built.owner_request()  # a history that all custodians share
@@ -125,9 +120,7 @@ def with_a_witness(liar: TwoFaced, folder: Path, clock: Clock) -> Iterator[OwnWi
     """The operators name an independent witness in the next roster."""
     committee = liar.committee
     keys = create_witness(folder, "w1.example", "only for tests")
-    committee.close()
-    new_roster(committee, witnesses=(IndependentWitness("w1", "https://w1.example", keys.pair),))
-    committee.open_all()
+    change_roster(committee, witnesses=(IndependentWitness("w1", "https://w1.example", keys.pair),))
     logs = [parse_log_keys(committee.log.keys.encode())]
     with open_witness(folder, "only for tests", logs, clock) as witness:
         yield witness

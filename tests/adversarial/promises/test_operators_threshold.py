@@ -6,7 +6,6 @@ import dataclasses
 
 import pytest
 
-from keyquorum.admin.operators.rosters import operators_file
 from keyquorum_core.ceremony.harmless import GUARDED, HARMLESS
 from keyquorum_core.ceremony.key_policy import STRICTER, KeyPolicy
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
@@ -15,39 +14,19 @@ from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, sign, sign_many
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import Operator, sign_roster
+from tests.support.bed.committee import change_roster
 from tests.support.ceremonies import Destroy, Make, approve, refused
-from tests.support.custodian import equip
 from tests.support.scenes.promises import open_committee
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=[3, 5])
-def committee(request, tmp_path):
+@pytest.fixture
+def committee(tmp_path):
     """A committee with two operators, olga and per. Both must sign a roster."""
-    with open_committee(tmp_path, request.param) as (committee, _):
-        committee.close()
-        per = LoadedKeys("per", "operator", Identity.generate(), RecipientKey.generate())
-        committee.further_operators = [per]
-        both, old = [committee.operator.identity, per.identity], committee.roster
-        committee.roster = dataclasses.replace(
-            old,
-            version=2,
-            previous=old.digest,
-            operators=(*old.operators, Operator("per", per.identity.public)),
-            operator_threshold=2,
-        )
-        committee.roster_envelope = sign_roster(committee.roster, both)
-        (committee.folder / "roster.json").write_bytes(committee.roster_envelope)
-        (committee.folder / "operators.json").write_bytes(operators_file(committee.roster.operator_identities(), 2))
-        for kind in ("reference-values", "inventory", "policy"):
-            document = peek_bulletin((committee.folder / f"{kind}.json").read_bytes())
-            (committee.folder / f"{kind}.json").write_bytes(sign_bulletin(document, both))
-        for name in committee.ids:
-            equip(committee.folder, name, committee.owner.name)
-        committee.open_all()
+    with open_committee(tmp_path) as (committee, _):
+        committee.further_operators = [LoadedKeys("per", "operator", Identity.generate(), RecipientKey.generate())]
+        change_roster(committee, operator_threshold=2)
         yield committee
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import shutil
 
 import pytest
 
@@ -21,8 +20,8 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.errors import Reason
+from tests.support.bed.committee import change_roster
 from tests.support.ceremonies import Make, Rebuild, refused
-from tests.support.custodian import new_roster
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.restoring import wreck_and_restore
 
@@ -46,10 +45,7 @@ def test_an_old_repair_does_not_serve_a_rejected_replacement(tmp_path):
         Make.rotate(committee, "key-1", present=PRESENT).activate()
         routine = Rebuild(committee, "key-1", 2, "is-1", ordered_by=OrderedBy.POLICY)
         routine.restore()
-        committee.close()
-        shutil.rmtree(committee.directory("is-1"))
-        new_roster(committee, replace="is-1")
-        committee.open_all()
+        change_roster(committee, replace="is-1")
         stranger = committee.nodes["is-1"].keystore.identity()
         for name in PRESENT:
             asked = request(stranger, RecipientKey.generate(), routine.plan, clock())

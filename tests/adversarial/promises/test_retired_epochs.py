@@ -130,6 +130,7 @@ def test_retention_counts_from_the_rotation_and_not_from_its_order(committee):
     """A coordinator that holds a rotation back must not have the old epoch destroyed earlier."""
     rotation = Make.rotate(committee, "key-1")
     committee.clock.now += 6 * DAY
+    committee.commit()
     rotation.activate()
 
     def destruction():
@@ -137,6 +138,7 @@ def test_retention_counts_from_the_rotation_and_not_from_its_order(committee):
 
     refused(Reason.STATE, destruction().propose_one, "ch-1")
     committee.clock.now += 5 * DAY - 1
+    committee.commit()
     refused(Reason.STATE, destruction().propose_one, "ch-1")
     committee.clock.now += 1
     destruction().erase()

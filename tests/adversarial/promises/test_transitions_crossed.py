@@ -20,6 +20,7 @@ from tests.support.logs.continuations import last, revoke
 from tests.support.logs.documents import cluster
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes import lost_operators, restoring
+from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import (
     add_witness,
     approve,
@@ -154,8 +155,9 @@ def test_a_custodian_with_a_rival_roster_gives_no_seeds_to_replaced_keys(five):
 @pytest.mark.parametrize("lift", ["has failed", "is kept back"])
 def test_a_restored_custodian_takes_no_change_that_is_not_valid_in_the_ledger(cluster, lift):
     committee, stolen = cluster.committee, "a" * 64
+    enter(committee, revocation := cluster.change("revocations", cluster.body_revoking(stolen)))
     content = cluster.change(
-        "revocations", cluster.body_revoking(lifted=[stolen]), last_moment=int(cluster.clock()) + 60
+        "revocations", cluster.body_revoking(lifted=[stolen]), revocation, last_moment=int(cluster.clock()) + 60
     )
     cluster.clock.now += 120
     if lift == "has failed":
@@ -175,4 +177,4 @@ def test_a_restored_custodian_takes_no_change_that_is_not_valid_in_the_ledger(cl
     vouch(committee)
     assert "ch-1" in serving(committee)
     assert node.bulletins.get(REVOCATIONS).value.find("owner", stolen) is not None
-    refused(Reason.STALE, node.withdrawn.current)  # the ledger lacks the list in its backup
+    assert node.withdrawn.current().find("owner", stolen) is not None  # the ledger lacks the list in its backup

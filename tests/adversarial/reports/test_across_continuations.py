@@ -13,11 +13,12 @@ from keyquorum_core.changes.owners import ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_custodian.ledger.witness import CosignedNote
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import build_committee, new_roster
+from tests.support.custodian import new_roster
 from tests.support.jobs.releases import oldest
 from tests.support.ledger import MemoryLog
 from tests.support.logs.continuations import GRANT, last, withdrawal
@@ -164,9 +165,10 @@ def test_accepted_revocation_in_an_undecided_continuation(cluster, other):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("forged", [True, False])
 def test_a_replacement_ignores_a_thiefs_handover(tmp_path, forged):
-    c = build_committee(tmp_path, clock=Clock())
+    c = found_committee(tmp_path, clock=Clock())
+    c.founding = ()  # the first roster has a witness, so it is signed again
     witnesses = (add_witness(c),)
-    c.roster = replace(c.roster, oldest_release=RELEASE, independent=witnesses, witnesses_needed=1)
+    c.roster = replace(c.roster, independent=witnesses, witnesses_needed=1)
     c.roster_envelope = sign_roster(c.roster, [c.operator.identity])
     withhold(c, c.ids, c.roster_envelope)
     c.ledger.enter(c.roster_envelope)

@@ -16,10 +16,20 @@ from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.data import catalogue
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
-from tests.support.bed.cluster import connect, fails, scene
-from tests.support.keys.earlier_quorums import bobs_profile, kept, member, on_wire, push, show, warnings, with_bob
-from tests.support.keys.former_members import everywhere
-from tests.support.keys.older_cluster import running_cluster
+from tests.support.bed.cluster import connect, fails, running_cluster, scene
+from tests.support.keys.earlier_quorums import (
+    bobs_profile,
+    find_header,
+    kept,
+    member,
+    push,
+    show_header,
+    warnings,
+    with_bob,
+)
+from tests.support.keys.former_members import (
+    refusals_of_a_previous_owners_header,
+)
 from tests.support.rights.services import owners
 
 __all__ = ["owners", "running_cluster", "scene", "with_bob"]
@@ -57,12 +67,7 @@ async def test_a_grant_enters_no_key_that_a_member_has_named(scene, tmp_path, mo
         await alice.key_create("key-2")
         false = make_header(real.description, key, await alice.key_export("key-2"), signer)
 
-        def edit(request, answer):
-            if type(request).__name__ == "FindDataRequest":
-                answer.header = false.encoded
-
-        with monkeypatch.context() as patch:
-            on_wire(patch, edit)
+        with find_header(scene, false):
             await alice.grant_create(real.digest, to="bob", until="1d")
         assert (await alice.data_push(tmp_path / "d.kqs")).key_id == "key-1"
         await fails(Reason.UNKNOWN_KEY, (await Listing.of(alice._session)).name(false))
@@ -75,8 +80,7 @@ async def test_the_owners_signature_does_not_change_the_key(scene, tmp_path, mon
         key = await open_header(alice._session, real, silent)
         await alice.key_create("key-2")
         false = make_header(real.description, key, await alice.key_export("key-2"), signer)
-        with monkeypatch.context() as patch:
-            show(patch, false)
+        with show_header(scene, false):
             await alice.data_pull("d", tmp_path / "c.kqs")
         await alice.key_rotate("key-2")
         await alice.rewrap(tmp_path / "c.kqs")
@@ -86,7 +90,7 @@ async def test_the_owners_signature_does_not_change_the_key(scene, tmp_path, mon
         await fails(Reason.UNKNOWN_KEY, alice.data_rewrap("d"))
 
 
-async def test_an_heirs_push_of_the_real_file_keeps_its_epoch(owners, tmp_path, monkeypatch, caplog):
+async def test_an_heirs_push_of_the_real_file_keeps_its_epoch(owners, tmp_path, caplog):
     old, scene = owners.new("alice"), owners.scene
     await owners.transfer(old, owners.alice)
     async with connect(scene) as alice:
@@ -98,18 +102,11 @@ async def test_an_heirs_push_of_the_real_file_keeps_its_epoch(owners, tmp_path, 
         await alice.data_push(tmp_path / "d.kqs")
         await alice.key_rotate("key-1")
         false = make_header(real.description, bytes(32), await alice.key_export("key-1"), old.identity)
-        with monkeypatch.context() as patch:
-            show(patch, false)
+        with show_header(scene, false):
             await alice.data_pull("d", tmp_path / "c.kqs")
         await alice.data_push(tmp_path / "c.kqs")
         assert all(kept(scene, 1))
-        shown = [real]
-
-        def once(_, answer):
-            if type(answer).__name__ == "StoredDataSet" and shown:
-                answer.header = shown.pop().encoded
-
-        on_wire(monkeypatch, once)
+        show_header(scene, real, once=True)
         caplog.clear()
         await alice.data_push(tmp_path / "d.kqs")
         assert "also keeps epoch 1" in warnings(caplog)[-1]
@@ -124,26 +121,6 @@ def takes_any_key(patch):
         return honest(header, quota, now, session, **more)
 
     patch.setattr(catalogue, "announce", announce)
-
-
-async def test_a_retired_key_cannot_take_a_name_that_a_member_has_pushed(owners, tmp_path, monkeypatch, caplog):
-    old, scene = owners.new("dora"), owners.scene
-    await owners.transfer(old, owners.alice)
-    monkeypatch.setenv("KEYQUORUM_FOR", "dora")
-    async with connect(scene) as alice, bobs_profile(scene) as bob:
-        await alice.team_add("bob", until="1d", identity=scene.committee.folder / "bob.pub.json")
-        (tmp_path / "p").write_text("x")
-        await bob.encrypt("key-1", tmp_path / "p", tmp_path / "d.kqs", name="d", classification="personal")
-        await bob.data_push(tmp_path / "d.kqs")
-        await alice.grant_create("d", to="bob", until="1d")
-        to = await alice.key_export("key-1")
-        false = Sealer(describe(to, old, "d", "personal", ""), to, old.identity, silent).seal(
-            tmp_path / "p", tmp_path / "f.kqs"
-        )
-        caplog.clear()
-        everywhere(monkeypatch, false)
-        for each in (alice, bob):
-            await fails(Reason.DIGEST, find_data(each._session, "d"))
 
 
 async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_path, caplog):
@@ -179,3 +156,8 @@ async def test_a_push_does_not_sign_a_givers_header_of_own_data(owners, tmp_path
         assert (await Store(alice._session).announce(false)).header.signer == old.identity.public
         with pytest.raises(KeyquorumError, match="not made with the key"):
             await alice.data_rewrap("d")
+
+
+async def test_a_retired_key_cannot_take_a_name_that_a_member_has_pushed(owners, tmp_path, monkeypatch):
+    errors = await refusals_of_a_previous_owners_header(owners, tmp_path, monkeypatch)
+    assert [error.reason for error in errors] == [Reason.NOT_FOUND] * 2

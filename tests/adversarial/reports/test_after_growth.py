@@ -2,9 +2,7 @@
 
 import asyncio
 import io
-import json
 import time
-from base64 import b64encode
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -14,12 +12,14 @@ from keyquorum.cli.owners.seal import offline
 from keyquorum.prepare import api as prepare
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import Statement
-from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
-from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene, without_previous_rules
+from tests.support.bed.lies import (
+    rewrite_statements,
+    rewrite_status_statements,
+)
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import (
     LIARS,
@@ -29,16 +29,13 @@ from tests.support.keys.earlier_quorums import (
     grow,
     identity,
     invent,
-    on_wire,
     push,
     resign,
     stub,
     zeros,
 )
-from tests.support.keys.false_sealing_keys import scene as five
-from tests.support.keys.false_sealing_keys import two_lie
 
-__all__ = ["five", "running_cluster", "scene"]
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -49,25 +46,22 @@ async def grow_only(scene):
     give_policy(scene)
 
 
-async def plant(scene, client, cipher, old_roster, digest, envelope):
+async def plant(scene, cipher, old_roster, digest, envelope):
     """For one look-up, the coordinator hides the new rosters, and the liars confirm an invented epoch 2."""
 
-    def edit(request, answer):
-        if isinstance(answer, pb.Key):
-            answer.certificate = envelope
-        if isinstance(answer, changes_pb2.StateResponse):
-            said = {x: Statement.peek(answer.statements[x]) for x in LIARS}
-            answer.statements.clear()
-            for name, s in said.items():
-                tag = key_topic("key-1").tag
-                topics = tuple(replace(t, newest=digest, decided=digest) if t.tag == tag else t for t in s.topics)
-                s = replace(
-                    s, roster=old_roster, ledger_roster=old_roster, applied=s.asked, decided=s.asked, topics=topics
-                )
-                answer.statements[name] = s.sign(identity(scene, name))
+    def confirm_invention(answer):
+        said = {name: Statement.peek(answer.statements[name]) for name in LIARS}
+        answer.statements.clear()
+        for name, s in said.items():
+            tag = key_topic("key-1").tag
+            topics = tuple(replace(t, newest=digest, decided=digest) if t.tag == tag else t for t in s.topics)
+            s = replace(s, roster=old_roster, ledger_roster=old_roster, applied=s.asked, decided=s.asked, topics=topics)
+            answer.statements[name] = s.sign(identity(scene, name))
 
-    with pytest.MonkeyPatch.context() as patch:
-        on_wire(patch, edit)
+    with (
+        scene.wire.rewrite("Keys/Get", lambda key: setattr(key, "certificate", envelope)),
+        rewrite_statements(scene, confirm_invention),
+    ):
         await cipher.decrypt_many([forge(cipher._scope, 2, b"")])
 
 
@@ -76,7 +70,7 @@ async def test_a_planted_certificate_ends_with_its_roster(scene, tmp_path):
     async with connect(scene) as client:
         cipher = client.cipher("key-1", **ABOUT)
         await grow(scene)
-        await plant(scene, client, cipher, old_roster, *invented)
+        await plant(scene, cipher, old_roster, *invented)
         real = await client.key("key-1")
         assert client.profile.roster.digest == scene.committee.roster.digest
         assert (real.epoch, real.quorum) == (2, scene.committee.quorum)
@@ -127,6 +121,11 @@ def serve_data(outlook):
             outlook.verdict_of[at] = len(outlook.verdicts) - 1
 
 
+def list_as_epoch_2(scene, certificate):
+    for rpc in ("Keys/List", "Keys/ListEpochs"):
+        scene.wire.rewrite(rpc, lambda answer: answer.keys.add(key_id="key-1", epoch=2, certificate=certificate))
+
+
 async def data_verdict(scene):
     async with connect(scene) as client:
         status = await client.status()
@@ -136,7 +135,7 @@ async def data_verdict(scene):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["destroyed", "invented"])
-async def test_the_status_shows_no_dead_data_as_working(scene, monkeypatch, tmp_path, how):
+async def test_the_status_shows_no_dead_data_as_working(scene, tmp_path, how):
     (digest, envelope), epoch = invent(scene, 2), 2 if how == "invented" else 1
     await scene.running.server.changes.take_offers(decide=True)
     if epoch == 2:
@@ -158,53 +157,38 @@ async def test_the_status_shows_no_dead_data_as_working(scene, monkeypatch, tmp_
     def relist(listed):
         listed.epochs.add(key_id="key-1", epoch=epoch, certificate_digest=digest, retired_at=int(time.time()))
 
-    def edit(request, answer):
-        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
-            for name in LIARS:
-                resign(scene, answer, name, "outlook", outlook_pb2.Outlook, serve_data)
-                resign(scene, answer, name, "epochs", changes_pb2.EpochList, relist)
-        if isinstance(answer, pb.ClusterStatusResponse):
-            answer.epochs.add(key_id="key-1", epoch=epoch, certificate_digest=digest, state="retired")
-        if isinstance(answer, pb.ListKeysResponse) and how == "invented":
-            answer.keys.add(key_id="key-1", epoch=2, certificate=envelope)
+    def edit(answer):
+        for name in LIARS:
+            resign(scene, answer, name, "outlook", outlook_pb2.Outlook, serve_data)
+            resign(scene, answer, name, "epochs", changes_pb2.EpochList, relist)
 
-    on_wire(monkeypatch, edit)
+    rewrite_status_statements(scene, edit)
+    row = {"key_id": "key-1", "epoch": epoch, "certificate_digest": digest, "state": "retired"}
+    scene.wire.rewrite("Cluster/Status", lambda status: status.epochs.add(**row))
+    if how == "invented":
+        list_as_epoch_2(scene, envelope)
     data, status = await data_verdict(scene)
     assert (data.state, status.healthy) == ("fails", False)
 
 
-async def test_the_status_shows_no_real_key_as_a_canary(scene, monkeypatch):
+async def test_the_status_shows_no_real_key_as_a_canary(scene):
     digest, envelope = invent(scene, 2, canary=True)
     await grow(scene)
 
     def relist(listed):
         next(x for x in listed.epochs if x.epoch == 2).certificate_digest = digest
 
-    def edit(request, answer):
-        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
-            del answer.statements["de-1"]
-            for name in LIARS:
-                resign(scene, answer, name, "epochs", changes_pb2.EpochList, relist)
-        if isinstance(answer, pb.ClusterStatusResponse):
-            next(x for x in answer.epochs if x.epoch == 2).certificate_digest = digest
-        if isinstance(answer, pb.ListKeysResponse):
-            answer.keys.add(key_id="key-1", epoch=2, certificate=envelope)
+    def edit(answer):
+        del answer.statements["de-1"]
+        for name in LIARS:
+            resign(scene, answer, name, "epochs", changes_pb2.EpochList, relist)
 
-    on_wire(monkeypatch, edit)
+    rewrite_status_statements(scene, edit)
+    scene.wire.rewrite("Cluster/Status", relist)
+    list_as_epoch_2(scene, envelope)
     async with connect(scene) as client:
         status = await client.status()
     assert (status.healthy, [x.canary for x in status.keys if x.active]) == (False, [False])
-
-
-async def test_seal_takes_no_unconfirmed_key_with_the_older_roster(five, monkeypatch, tmp_path):
-    c = five.committee
-    two_lie(five, monkeypatch)
-    async with connect(five) as client:
-        file = json.loads((await client.key_export("key-1")).encoded)
-    file["roster"] = b64encode((c.folder / "rosters" / "1.json").read_bytes()).decode()
-    (tmp_path / "k.kqpub").write_bytes(jcs.dumps(file))
-    with pytest.raises(KeyquorumError, match="not confirmed"):
-        offline(tmp_path / "k.kqpub", None, None, c.folder / "profile.toml")
 
 
 async def test_no_new_work_a_week_after_growth_without_a_renewal(scene, tmp_path, monkeypatch):

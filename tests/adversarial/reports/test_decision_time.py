@@ -7,14 +7,11 @@ import pytest
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CosignedNote
-from tests.support.bed.clock import Clock
 from tests.support.ceremonies import Destroy
-from tests.support.custodian import build_committee
 from tests.support.logs.continuations import last, withdrawal
 from tests.support.logs.releases import lines, made, outcome, release, request_in, revocation, with_witness
 from tests.support.policies import ALLOW_ALL
@@ -236,19 +233,3 @@ def show(c, name, notes, **how):
 
 def note(c, names):
     return c.ledger.checkpoint().with_signatures(*(x for n in names for x in lines(c, n, c.ledger)))
-
-
-def test_jobs_continue_in_an_upgrade_long_after_a_continuation(tmp_path):
-    c = build_committee(tmp_path, clock=Clock())
-    c.open_all()
-    c.generate()
-    c.ledger.fill(1)
-    vouch(c)
-    continue_log(c, last(c.ledger), [])
-    c.clock.now += 5 * DAY
-    vouch(c)
-    assert serving(c) == set(c.ids)
-    next_roster(c, oldest_release=RELEASE)
-    vouch(c, c.ids[:2])
-    assert serving(c, c.ids[:2]) == set(c.ids[:2])
-    c.close()

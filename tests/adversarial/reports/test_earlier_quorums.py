@@ -7,7 +7,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.cluster.connection import Connection
 from keyquorum.console.holdings import HoldingPages
 from keyquorum.data import key_requests
 from keyquorum_core.errors import KeyquorumError
@@ -15,8 +14,10 @@ from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
-from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import ABOUT, connect, printed, running_cluster, scene
+from tests.support.bed.lies import (
+    rewrite_status_statements,
+)
 from tests.support.keys.earlier_quorums import (
     LIARS,
     approved,
@@ -35,21 +36,6 @@ from tests.support.scenes.transitions import successor
 
 __all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
-
-
-def edit_answers(monkeypatch, state=lambda _: None, status=lambda _: None):
-    """The coordinator edits its answers before the client reads them."""
-    honest = Connection.unary
-
-    async def unary(self, method, request, **options):
-        answer = await honest(self, method, request, **options)
-        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
-            state(answer)
-        if isinstance(answer, pb.ClusterStatusResponse):
-            status(answer)
-        return answer
-
-    monkeypatch.setattr(Connection, "unary", unary)
 
 
 @pytest.mark.sampled(1)
@@ -82,7 +68,7 @@ async def test_a_derived_key_of_an_earlier_rule_ends_with_its_epoch(scene, monke
             await key_requests.derive(client._session, DATA_PURPOSE, "data", **asked)
 
 
-async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_working(scene, monkeypatch, tmp_path):
+async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_working(scene, tmp_path):
     await grow(scene)
     async with connect(scene) as client:
         await push(scene, client, tmp_path)
@@ -104,14 +90,14 @@ async def test_two_of_five_cannot_show_refused_data_of_the_present_epoch_as_work
         for name in LIARS:
             resign(scene, answer, name, "outlook", outlook_pb2.Outlook, lie)
 
-    edit_answers(monkeypatch, state)
+    rewrite_status_statements(scene, state)
     async with connect(scene) as client:
         status = await client.status()
         (data,) = (each for each in status.prospects if each.kind == "data")
         assert (data.state, status.healthy) == ("unknown", False)
 
 
-async def test_one_of_three_cannot_show_a_key_without_an_active_epoch_as_working(scene, monkeypatch):
+async def test_one_of_three_cannot_show_a_key_without_an_active_epoch_as_working(scene):
     async with connect(scene) as client:
         await client.key_rotate("key-1")
         await approved(scene, client.key_destroy("key-1", 2))
@@ -123,22 +109,22 @@ async def test_one_of_three_cannot_show_a_key_without_an_active_epoch_as_working
         del answer.statements["is-1"]
         resign(scene, answer, "no-1", "epochs", changes_pb2.EpochList, lambda x: setattr(x.epochs[0], "retired_at", 0))
 
-    edit_answers(monkeypatch, state)
+    rewrite_status_statements(scene, state)
     async with connect(scene) as client:
         status = await client.status()
         assert [each.state for each in status.prospects if each.kind == "key"] == ["fails"]
 
 
-async def test_the_coordinators_verdict_is_not_marked_as_verified(scene, monkeypatch, tmp_path):
+async def test_the_coordinators_verdict_is_not_marked_as_verified(scene, tmp_path):
     async with connect(scene) as client:
         await push(scene, client, tmp_path)
-    edit_answers(
-        monkeypatch,
-        lambda x: (x.statements.clear(), None),
-        lambda x: [
-            setattr(each.described, "waits_for", "REVOKED: invented by the coordinator") for each in x.custodians
-        ],
-    )
+
+    def invent_refusals(status):
+        for custodian in status.custodians:
+            custodian.described.waits_for = "REVOKED: invented by the coordinator"
+
+    rewrite_status_statements(scene, lambda answer: answer.statements.clear())
+    scene.wire.rewrite("Cluster/Status", invent_refusals)
     async with connect(scene) as client:
         page = text_of(await HoldingPages(caller(client)).data_sets(Mock(query_params={})))
         assert "fails unverified" in page

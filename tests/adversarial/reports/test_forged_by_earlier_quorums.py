@@ -32,9 +32,11 @@ from keyquorum_core.release.key_request import KeyRequest, SignedRequest
 from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
-from keyquorum_protos.v1 import changes_pb2, sealing_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene
+from tests.support.bed.lies import (
+    rewrite_statements,
+)
 from tests.support.fake_coordinator import share
 from tests.support.keys.earlier_quorums import (
     LIARS,
@@ -45,7 +47,6 @@ from tests.support.keys.earlier_quorums import (
     held,
     identity,
     invent,
-    on_wire,
     serve_review,
     stub,
     with_bob,
@@ -96,7 +97,7 @@ def forged_file(roster, path, owner, owner_identity, signer):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("claim", ["signer", "owner", "nothing"])
-async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, monkeypatch, claim):
+async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, claim):
     c, stranger = scene.committee, Identity.generate()
     rule, roster = c.quorum, c.roster
     await grow(scene)
@@ -112,7 +113,7 @@ async def test_a_grantee_decrypts_only_the_owners_files(scene, tmp_path, monkeyp
         "listed": True,
     }
     grant = Grant(data_sha256=header.digest, to="bob", **terms).sign(stranger)
-    on_wire(monkeypatch, lambda q, a: isinstance(q, sealing_pb2.ListGrantsRequest) and a.grants.add(grant=grant))
+    scene.wire.rewrite("Sealing/ListGrants", lambda answer: answer.grants.add(grant=grant))
     async with bobs_profile(scene) as bob:
         liars_open(scene, bob, rule, header, parts, grant)
         if claim == "nothing":
@@ -162,7 +163,7 @@ async def test_no_review_of_an_invented_job_under_a_destroyed_epoch(scene, monke
             await alice.grant_review(job)
 
 
-async def test_no_result_of_an_invented_delegate_under_a_destroyed_epoch(scene, monkeypatch):
+async def test_no_result_of_an_invented_delegate_under_a_destroyed_epoch(scene):
     c, stranger = scene.committee, Identity.generate()
     await destroyed(scene)
     manifest = c.manifest(options=JobOptions(delegate=Delegate("ci", stranger.public, "github")))
@@ -185,15 +186,13 @@ async def test_a_false_team_identity_ends_with_its_roster(scene, tmp_path):
     async with connect(scene) as alice:
         await alice.team_add("bob", until="1d", identity=c.folder / "bob.pub.json")
 
-    def edit(request, answer):
-        if isinstance(answer, changes_pb2.StateResponse):
-            answer.team = stranger.public.to_bytes()
-            only_liars(scene, answer, old.digest, lambda s: replace(s, owner_fingerprint=stranger.public.fingerprint))
+    def edit(answer):
+        answer.team = stranger.public.to_bytes()
+        only_liars(scene, answer, old.digest, lambda s: replace(s, owner_fingerprint=stranger.public.fingerprint))
 
     async with bobs_profile(scene, 'acts_for = "alice"\n') as bob:
         await grow(scene)
-        with pytest.MonkeyPatch.context() as patch:
-            on_wire(patch, edit)
+        with rewrite_statements(scene, edit):
             await bob._session.unlocked("owner")
         await bob.key("key-1")
         assert bob.profile.roster.digest == c.roster.digest
@@ -211,19 +210,18 @@ async def test_an_invented_epoch_number_ends_with_its_roster(scene):
         topics = tuple(replace(t, newest=digest, decided=digest) if t.tag == tag else t for t in s.topics)
         return replace(s, applied=s.asked, decided=s.asked, topics=topics)
 
-    def edit(request, answer):
-        if isinstance(answer, pb.Key):
-            answer.certificate, answer.epoch = envelope, 99
-        if isinstance(answer, changes_pb2.StateResponse):
-            only_liars(scene, answer, old, state)
+    def invent_epoch(key):
+        key.certificate, key.epoch = envelope, 99
 
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse=60, **ABOUT)
         await grow(scene)
-        with pytest.MonkeyPatch.context() as patch:
-            on_wire(patch, edit)
-            with pytest.raises(KeyquorumError):
-                await cipher.prepare()
+        with (
+            scene.wire.rewrite("Keys/Get", invent_epoch),
+            rewrite_statements(scene, lambda answer: only_liars(scene, answer, old, state)),
+            pytest.raises(KeyquorumError),
+        ):
+            await cipher.prepare()
         assert await cipher.prepare() == 2  # all are honest from here on
         assert (epoch_of(await cipher.encrypt(b"x")), await cipher.prepare()) == (2, 2)
 
@@ -236,21 +234,18 @@ async def test_a_worker_forgets_an_invented_certificate(scene, tmp_path):
     await grow(scene)
     rosters = [x.read_bytes() for x in (c.folder / "rosters").iterdir()]
     agent, job = Leasing(agents_config(scene, tmp_path / "a"), "a"), SimpleNamespace(key_id="key-1", epoch=2)
-    link, honest = agent.link, agent.link.unary
+    link = agent.link
 
-    async def lie(*arguments):
-        answer = await honest(*arguments)
+    def lie(answer):
         only_liars(scene, answer, hidden.digest, lambda s: replace(s, applied=s.asked, decided=s.asked))
-        return answer
 
     try:
         today = rules_of(pb.Job(certificate=envelope, rosters=rosters), job, c.roster)
         with pytest.raises(KeyquorumError):
             await confirm(link, today, c.roster, patience=0)
-        link.unary = lie
         link.follow(hidden)
-        await confirm(link, rules_of(pb.Job(certificate=envelope), job, hidden), hidden, patience=0)
-        link.unary = honest
+        with rewrite_statements(scene, lie):
+            await confirm(link, rules_of(pb.Job(certificate=envelope), job, hidden), hidden, patience=0)
         link.follow(c.roster)
         with pytest.raises(KeyquorumError, match="no quorum"):
             await confirm(link, today, c.roster, patience=0)

@@ -7,19 +7,27 @@ import pytest
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import open_header
-from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
 from keyquorum.jobs.grants.named_data import find_data
-from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.datasets.header import DataSetHeader, make_header
-from keyquorum_core.errors import KeyquorumError
-from tests.support.bed.cluster import connect, scene
-from tests.support.keys.earlier_quorums import bobs_profile, kept, member, push, show, warnings, with_bob
-from tests.support.keys.former_members import everywhere, forge
-from tests.support.keys.older_cluster import running_cluster
+from keyquorum_core.errors import KeyquorumError, Reason
+from tests.support.bed.cluster import connect, running_cluster, scene
+from tests.support.keys.earlier_quorums import (
+    bobs_profile,
+    kept,
+    member,
+    push,
+    show_header,
+    warnings,
+    with_bob,
+)
+from tests.support.keys.former_members import (
+    everywhere,
+    forge,
+    refusals_of_a_former_members_header,
+)
 from tests.support.rights.services import owners
-from tests.support.scenes.changes import owners_change
 
 __all__ = ["owners", "running_cluster", "scene", "with_bob"]
 pytestmark = pytest.mark.slow
@@ -62,9 +70,8 @@ async def test_a_rewrap_makes_new_parts_within_one_epoch(scene, tmp_path, monkey
             return honest(self, {**keys, 0: own} if self.encoded == false.encoded and set(keys) == {0, 1} else keys)
 
         caplog.clear()
-        with monkeypatch.context() as patch:
+        with monkeypatch.context() as patch, show_header(scene, false):
             patch.setattr(DataSetHeader, "open_parts", open_parts)
-            show(patch, false)
             with pytest.raises(KeyquorumError, match="keeps another header"):
                 await alice.data_rewrap("d")
         assert all(kept(scene, 1))
@@ -73,7 +80,7 @@ async def test_a_rewrap_makes_new_parts_within_one_epoch(scene, tmp_path, monkey
         assert await open_header(alice._session, stored, silent) == key
 
 
-async def test_a_rewrap_stays_with_the_key_in_the_ledger(scene, tmp_path, monkeypatch, caplog):
+async def test_a_rewrap_stays_with_the_key_in_the_ledger(scene, tmp_path, caplog):
 
     async with connect(scene) as alice, bobs_profile(scene) as bob:
         await push(scene, alice, tmp_path)
@@ -83,33 +90,10 @@ async def test_a_rewrap_stays_with_the_key_in_the_ledger(scene, tmp_path, monkey
         false = make_header(real.description, key, await alice.key_export("key-2"), signer)
         await alice.key_rotate("key-1")
         await alice.key_rotate("key-2")
-        show(monkeypatch, false)
+        show_header(scene, false)
         for name in ("d", real.digest):
             with pytest.raises(KeyquorumError, match="for another key"):
                 await alice.data_rewrap(name, to_epoch=2)
-
-
-async def test_an_inherited_name_does_not_pass_as_one_of_an_older_release(owners, tmp_path, monkeypatch, caplog):
-    old, scene = owners.new("alice"), owners.scene
-    async with connect(scene) as alice, bobs_profile(scene) as bob:
-        to = await alice.key_export("key-1")
-        (tmp_path / "p").write_text("x")
-        real = Sealer(describe(to, old, "d", "personal", ""), to, old.identity, silent).seal(
-            tmp_path / "p", tmp_path / "d.kqs"
-        )
-        value = DataSetValue(owner="alice", identity=old.identity.public, name="d", digest=real.digest)
-        await owners.enter(owners_change(owners.committee, old.identity, value))  # a push after the upgrade
-        await owners.transfer(old, owners.alice)
-        false = await forge(alice, await member(scene, alice, bob), tmp_path)
-        caplog.clear()
-        with monkeypatch.context() as patch:
-            everywhere(patch, real)
-            assert (await find_data(alice._session, "d")).digest == real.digest
-        assert not warnings(caplog)
-        everywhere(monkeypatch, false)
-        for client in (alice, bob):
-            with pytest.raises(KeyquorumError, match="not passed on" if client is alice else "was transferred"):
-                await find_data(client._session, "alice/d")
 
 
 async def test_the_store_takes_a_rewrapped_header_of_the_same_epoch(scene, tmp_path):
@@ -123,3 +107,8 @@ async def test_the_store_takes_a_rewrapped_header_of_the_same_epoch(scene, tmp_p
         )
         await alice.data_rewrap("d")
         assert (await find_data(alice._session, "d")).signer == real.signer
+
+
+async def test_a_former_member_cannot_take_an_inherited_name(owners, tmp_path, monkeypatch, caplog):
+    errors = await refusals_of_a_former_members_header(owners, tmp_path, monkeypatch, caplog)
+    assert [error.reason for error in errors] == [Reason.NOT_FOUND] * 2

@@ -13,7 +13,6 @@ from keyquorum.jobs.reviews import methods
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.offload import on_the_spot
@@ -21,7 +20,6 @@ from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
-from tests.support.logs.revocations import Coordinator
 from tests.support.rights import clean_room
 from tests.support.rights.clean_room import COPY, room, running
 from tests.support.rights.owners_changes import scene
@@ -93,14 +91,6 @@ def test_the_status_advises_to_revoke_a_grant_to_a_removed_owner(room):
     room.clinic.grant_revoke(grant.id)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("back", [0, 1])
-def test_an_early_date_keeps_no_grant_of_release_2_alive(scene, back):
-    narrow = scene.new_grant(issued_at=START - back, outputs={"n": 1})
-    assert asyncio.run(Coordinator(scene.committee).listing(scene.hospital).grant(scene.header, Grant.peek(narrow)))[0]
-    scene.refuses_grant(scene.old, "REVOKED")
-
-
 def test_one_request_gives_one_grant(room, monkeypatch):
     folder = room.job(COPY, pushed(room, "twice"))
     asked = room.lab.grant_request("ward/twice", folder, runs=1).id
@@ -168,25 +158,3 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
     assert keep()[0] in node.warnings()
     assert not keep(good, new)
     refused(Reason.ROLLBACK, keep, thief, old)
-
-
-def test_a_date_ahead_keeps_no_grant_of_release_2_alive(scene):
-    wide = replace(Grant.peek(scene.old), issued_at=int(scene.committee.clock()) + 120).sign(scene.hospital.identity)
-    scene.serves(wide)
-    asyncio.run(Coordinator(scene.committee).listing(scene.hospital).grant(scene.header, Grant.peek(scene.new_grant())))
-    scene.refuses_grant(wide, "REVOKED")
-
-
-def test_a_repeated_grant_names_only_the_unlisted_ones_that_have_ended(scene):
-    def replaced(*known):
-        listing = Coordinator(scene.committee).listing(scene.hospital)
-        return asyncio.run(listing.grant(scene.header, narrow, known=[Grant.peek(each) for each in known]))[1]
-
-    narrow, old = Grant.peek(scene.new_grant(not_after=START + 9999)), Grant.peek(scene.old).id
-    assert replaced(scene.old) == (old,)
-    scene.committee.clock.now += 130
-    show(scene.committee)
-    scene.reopened()
-    wide = scene.grant(issued_at=int(scene.committee.clock()), not_after=START + 9999)
-    assert replaced(scene.old, wide) == (old,)
-    scene.serves(wide)

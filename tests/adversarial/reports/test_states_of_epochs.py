@@ -1,18 +1,14 @@
 """A command calls an epoch active only if the custodians state that now."""
 
-from unittest.mock import AsyncMock
+import asyncio
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.driver import Driver
-from keyquorum_core.ceremony.states import Step
-from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.server.calls import description
-from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
-from tests.support.keys.older_cluster import older
-from tests.support.keys.status import approved
+from tests.support.bed.cluster import connect, running_cluster, scene
+from tests.support.bed.lies import hold_outcome
+from tests.support.keys.erasures import approved
 
-__all__ = ["older", "running_cluster", "scene"]
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -30,72 +26,16 @@ async def test_order_sent_again(scene, then):
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("lie", ["none", "hide", "liar"])
-async def test_withheld_import_is_listed(older, monkeypatch, lie):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.Changes.take_offers", AsyncMock())
-    honest = description._epoch_list
-
-    def epoch_list(node):
-        listed = honest(node)
-        if node.config.id == "no-1":
-            del listed.epochs[:]
-        return listed
-
-    if lie == "liar":
-        monkeypatch.setattr(description, "_epoch_list", epoch_list)
-    await next_roster(older, oldest_release=RELEASE)
-    async with connect(older) as c:
-        await c.status()
-    reporter = older.running.server.status_reporter
-    told = await reporter.status()
-    if lie in ("hide", "liar"):
-        del told.epochs[:]
-    if lie == "liar":
-        await older.down(next(x for x in older.committee.ids if x != "no-1"))
-    monkeypatch.setattr(reporter, "status", AsyncMock(return_value=told))
-    async with connect(older) as c:
-        s = await c.status()
-        assert s.import_due
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("heard", [False, True])
-async def test_retired_before_the_upgrade_is_not_verified_as_active(older, monkeypatch, heard):
-    """is-1 is honest and misses the last step. no-1 lies. ch-1 is honest and retires epoch 1."""
-    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.Changes.take_offers", AsyncMock())
-    before = list((await older.running.server.status_reporter.status()).epochs)
-    ask = Driver.ask
-
-    async def cut(self, step, *a, **k):
-        if step is Step.ACTIVATE:
-            await older.down("is-1")
-        return await ask(self, step, *a, **k)
-
-    async with connect(older) as c:
-        with monkeypatch.context() as patch:
-            patch.setattr(Driver, "ask", cut)
-            await c.key_rotate("key-1")
-    honest = description._epoch_list
-
-    def epoch_list(node):
-        listed = honest(node)
-        if node.config.id == "no-1":
-            del listed.epochs[1:]
-            listed.epochs[0].retired_at = 0
-        return listed
-
-    monkeypatch.setattr(description, "_epoch_list", epoch_list)
-    await next_roster(older, oldest_release=RELEASE)
-    async with connect(older) as c:
-        await c.status()
-    reporter = older.running.server.status_reporter
-    told = await reporter.status()
-    del told.epochs[:]
-    told.epochs.extend(before)
-    monkeypatch.setattr(reporter, "status", AsyncMock(return_value=told))
-    if not heard:
-        await older.down("ch-1")
-    async with connect(older) as c:
-        s = await c.status()
-        assert not s.healthy
-        assert not any(k.epoch == 1 and k.active and k.verified for k in s.keys)
+@pytest.mark.parametrize("then", ["retired", "destroyed"])
+async def test_a_rotation_whose_last_event_is_delayed_reports_the_present_state(scene, monkeypatch, then):
+    held, release = hold_outcome(scene)
+    async with connect(scene) as client, connect(scene) as other:
+        rotation = asyncio.ensure_future(client.key_rotate("key-1"))
+        await asyncio.wait_for(held.wait(), 20)
+        await other.key_rotate("key-1")
+        if then == "destroyed":
+            await approved(scene, other.key_destroy("key-1", 2))
+        monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", 0)
+        assert (await other.key("key-1", 2)).state == then
+        release.set()
+        assert (await rotation).state == then

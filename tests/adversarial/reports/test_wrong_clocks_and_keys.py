@@ -117,19 +117,14 @@ async def test_no_earlier_key_revokes_a_name(owners, folder, monkeypatch):
             await client.service_revoke("model")
 
 
-async def test_no_repeated_revocation_stops_a_later_service(owners, folder, monkeypatch):
-    sent, honest = [], Changes.enter
-
-    async def record(own, content, **how):
-        sent.append((own, content, how))
-        return await honest(own, content, **how)
-
+async def test_no_repeated_revocation_stops_a_later_service(owners, folder):
+    scene = owners.scene
     async with connect(owners.scene) as client:
         await client.service_create(folder, **TERMS)
-        monkeypatch.setattr(Changes, "enter", record)
-        await client.service_revoke("model")
+        with scene.wire.record("Changes/Enter") as revocation:
+            await client.service_revoke("model")
         await client.service_create(folder, **TERMS)
-        await honest(sent[0][0], sent[0][1], **sent[0][2])
+        await scene.wire.replay(revocation, scene.running.caller("owner", "alice").channel)
         assert [each.state for each in await client.services()] == ["active", "revoked"]
 
         assert await (await ServiceListing.of(client._session)).services("model")

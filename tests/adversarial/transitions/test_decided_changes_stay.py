@@ -23,11 +23,10 @@ from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.bed.cluster import next_roster, running_cluster, scene
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.keys.erasures import settled
 from tests.support.logs.continuations import GRANT, committee, last, revoke, withdrawal
 from tests.support.logs.live_continuations import admins_approve_everything, continue_honestly, go_on
-from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
 from tests.support.scenes.transitions import DAY, FIVE, Clock, continue_log, knowing_decided, serving, vouch
 
@@ -60,8 +59,8 @@ def test_no_approval_covers_a_decided_change(committee, lie, undecided_log_betwe
 
 
 def test_one_custodian_protects_a_decision_that_the_others_have_missed(tmp_path):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    committee.open_all()
     *corrupt, _absent, cosigner, knowing = committee.ids
     end, before = last(committee.ledger), dict(committee.ledger.contents)
     committee.ledger.enter(change := withdrawal(committee, ends=(GRANT,)))
@@ -105,8 +104,8 @@ def test_a_new_log_repeats_whatever_a_hostile_coordinator_had_decided(committee,
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("far", [False, True], ids=["tomorrow", "the highest time"])
 def test_corrupt_custodians_cannot_deny_a_decided_change_with_a_future_date(tmp_path, monkeypatch, far):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    let_ledger_decide(committee)
+    committee = found_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    committee.open_all()
     *corrupt, _absent, cosigner, knowing = committee.ids
     date = MAX_INTEGER if far else committee.clock.now + DAY
     committee.ledger.enter(decided := withdrawal(committee, ends=(GRANT,)), at=date)

@@ -15,7 +15,6 @@ import keyquorum.cli
 from keyquorum.admin.operators import bulletins, revocations
 from keyquorum.admin.operators.subjects import resolve
 from keyquorum.cli.operators import revoke as command
-from keyquorum.cluster.changes import Reading
 from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -33,13 +32,14 @@ from keyquorum_custodian.outlook.judge import Judge
 from keyquorum_custodian.outlook.workers import Workers
 from keyquorum_custodian.server.calls.subjects import subjects as stated_subjects
 from keyquorum_custodian.trust.review import DocumentReview
-from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse, RevocationsState
+from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse
 from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.support import board
 from tests.support.boards import founded as hidden
 from tests.support.boards.founded import founded, scene
 from tests.support.ceremonies import refused
 from tests.support.logs.documents import DAY, Cluster, cluster
+from tests.support.logs.fetched_revocations import fetched, successor_of
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import changes, gate
 from tests.support.vendor import inventory_json, reference_json
@@ -535,21 +535,6 @@ def test_a_pilots_file_does_not_get_the_clusters_id_unnoticed(scene, how, cluste
 # -- the list on which `revoke` builds ---------------------------------------------------------------------------------
 
 
-def fetched(monkeypatch, roster, envelope, earlier=(), mark=""):
-    """The coordinator shows this list, and no statement about it. A quorum states the ``mark`` of an upgrade."""
-    silence = Reading(Statements(roster, Question("0" * 32, (), (), ""), {}, {}), {})
-    stated = Reading(Mock(may_be_upgraded=lambda: bool(mark)), {})
-    custodians = Mock(ask=AsyncMock(return_value=silence), read=AsyncMock(return_value=stated))
-    monkeypatch.setattr(revocations, "Changes", lambda *_: custodians)
-    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=envelope)))
-    profile = SimpleNamespace(roster=roster, cluster=roster.cluster, earlier={each.digest: each for each in earlier})
-    return asyncio.run(revocations.fetch(connection, profile))
-
-
-def successor_of(roster):
-    return replace(roster, version=roster.version + 1, previous=roster.digest, first_roster=roster.cluster_id)
-
-
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("first_roster", ["pinned", "stored", "unknown"])
 def test_the_first_revocation_of_a_new_cluster_takes_no_entry_from_a_pilot(scene, monkeypatch, first_roster):
@@ -564,15 +549,6 @@ def test_the_first_revocation_of_a_new_cluster_takes_no_entry_from_a_pilot(scene
     scene.enter(revocations.successor(held.document, first.cluster, entry, **how)[1])
     with scene.custodian("ch-1") as node:
         assert set(node.withdrawn.current().revoked) == {entry.name}
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("first_roster", ["pinned", "stored", "unknown"])
-def test_the_first_revocation_of_an_upgraded_cluster_builds_on_its_older_list(cluster, monkeypatch, first_roster):
-    first, old = cluster.roster, cluster.change("revocations", cluster.old_revocations, cluster_id="")
-    roster = first if first_roster == "pinned" else successor_of(first)
-    known = {"stored": {"earlier": [first]}, "unknown": {"mark": first.digest}}.get(first_roster, {})
-    assert fetched(monkeypatch, roster, old, **known).revocations.find("owner", "a" * 64)
 
 
 def test_one_operator_cannot_use_up_the_versions_with_a_file():

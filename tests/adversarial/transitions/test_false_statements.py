@@ -24,17 +24,16 @@ POLICY, SECOND = "1" * 64, "2" * 64
 """The digests of a document, and of the next roster."""
 
 
-async def test_a_liar_cannot_stop_clients_while_a_document_waits_for_an_admin(scene, monkeypatch):
+async def test_a_liar_cannot_stop_clients_while_a_document_waits_for_an_admin(scene):
     """It calls that document its roster. The coordinator is honest."""
     liar, *honest = scene.committee.nodes.values()
     for each in honest:
         each.changes.held_back.append(lambda: [POLICY])
-    sign, corrupt = Statement.sign, liar.keystore.identity().public
 
-    def signed(statement, signer):
-        return sign(replace(statement, roster=POLICY) if signer.public == corrupt else statement, signer)
+    def name_false_roster(signed):
+        signed.statement = replace(Statement.peek(signed.statement), roster=POLICY).sign(liar.identity)
 
-    monkeypatch.setattr(Statement, "sign", signed)
+    scene.wire.rewrite("LedgerCopies/State", name_false_roster, at=liar.config.id)
     async with connect(scene) as client:
         await client.key_rotate("key-1")
         (await client.data_key("key-1", **ABOUT)).close()
@@ -59,7 +58,7 @@ def test_a_client_that_is_one_roster_ahead_is_told_to_send_it(coordinator):
     committee, topic = coordinator.committee, Topic("revocations")
     used = committee.roster
     ahead = replace(used, version=used.version + 1, previous=used.digest, first_roster=used.cluster_id)
-    seen = Mock(nodes=committee.nodes, roster=ahead)
+    seen = replace(committee, roster=ahead)
     statements = stated(seen, Question("0" * 32, (topic.tag,)), {name: {} for name in coordinator.names})
     with pytest.raises(UnavailableError) as refusal:
         statements.newest(topic)
@@ -84,14 +83,12 @@ def test_a_warning_cannot_choose_the_command_that_an_admin_is_told_to_run():
     assert list(_asked_admins(Mock(custodians=[liar]))) == [f"The admin of ch-1 runs: {command} --dir DIR"]
 
 
-async def test_free_text_adds_no_rows_to_the_status(scene, monkeypatch):
+async def test_free_text_adds_no_rows_to_the_status(scene):
     """The coordinator copies a custodian's row into a warning, for a time when that custodian is silent."""
-    reporter = scene.running.server.status_reporter
     async with connect(scene) as client:
         row = next(each for each in printed(await client.status()).splitlines() if each.split()[:1] == ["is-1"])
         await scene.down("is-1")
-        told = await reporter.status()
-        told.collateral_warnings.extend(["\n" * 60 + row, " " * 186 + row])
-        monkeypatch.setattr(reporter, "status", AsyncMock(return_value=told))
+        padded = ["\n" * 60 + row, " " * 186 + row]
+        scene.wire.rewrite("Cluster/Status", lambda status: status.collateral_warnings.extend(padded))
         assert "serving" in row
         assert row.strip() not in printed(await client.status())

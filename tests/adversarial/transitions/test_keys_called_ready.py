@@ -1,15 +1,11 @@
 """``cluster apply --wait`` ends with "Every key is ready for new work" when nothing is awaited. That must be true."""
 
-import asyncio
 import dataclasses
-from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.server.calls import description
 from tests.support.bed.cluster import (
     ABOUT,
     awaited_keys,
@@ -19,9 +15,12 @@ from tests.support.bed.cluster import (
     scene,
     without_previous_rules,
 )
-from tests.support.keys.older_cluster import older
+from tests.support.bed.lies import (
+    rewrite_epoch_list,
+)
+from tests.support.keys.erasures import approved
 
-__all__ = ["older", "running_cluster", "scene"]
+__all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
@@ -40,42 +39,28 @@ async def takes_no_work(scene):
 @pytest.mark.parametrize("lie", ["hidden", "retired"])
 async def test_a_key_that_only_a_liar_still_holds(scene, monkeypatch, lie):
     """The two honest custodians list what new ones do: the ledger has the epoch, and they lack it."""
-    honest_list = description._epoch_list
 
-    def epoch_list(node):
-        listed = honest_list(node)
+    def lack_epoch(listed):
+        del listed.epochs[:]
+        listed.lacking.append("key-1/1")
+
+    def deny_epoch(listed):
         listed.epochs[0].retired_at = 1
-        if lie == "hidden" or node.config.id != "no-1":
+        if lie == "hidden":
             del listed.epochs[:]
-        if node.config.id != "no-1":
-            listed.lacking.append("key-1/1")
-        return listed
 
-    monkeypatch.setattr(description, "_epoch_list", epoch_list)
+    for name, edit in {"ch-1": lack_epoch, "is-1": lack_epoch, "no-1": deny_epoch}.items():
+        rewrite_epoch_list(scene, name, edit)
     without_previous_rules(monkeypatch)
     await next_roster(scene, rule={"at_least": 3})
     if lie == "hidden":
-        reporter = scene.running.server.status_reporter
-        told = await reporter.status()
-        del told.epochs[:]
-        monkeypatch.setattr(reporter, "status", AsyncMock(return_value=told))
+        scene.wire.rewrite("Cluster/Status", lambda status: status.ClearField("epochs"))
     await takes_no_work(scene)
     assert "key-1" in await awaited(scene)
-
-
-async def test_a_key_whose_import_is_withheld(older, monkeypatch):
-    monkeypatch.setattr("keyquorum_coordinator.ledger.changes.Changes.take_offers", AsyncMock())
-    await next_roster(older, oldest_release=RELEASE)
-    await takes_no_work(older)
-    assert "key-1" in await awaited(older)
 
 
 async def test_a_key_that_was_ended_on_purpose_is_not_awaited(scene):
     await scene.run(await scene.plan(Kind.ROTATE, "key-1"))
     assert await awaited(scene) == ""
-    destroying = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY, "key-1", 2)))
-    while not destroying.done():
-        scene.approve()
-        await asyncio.wait([destroying], timeout=0.1)
-    await destroying
+    await approved(scene, scene.run(await scene.plan(Kind.DESTROY, "key-1", 2)))
     assert await awaited(scene) == ""

@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.admin.collateral import delivery
-from keyquorum.cluster.changes import Changes
 from keyquorum.console import key_orders
 from keyquorum.data.listing import Listing
 from keyquorum.data.small.epochs import Epochs
@@ -29,12 +28,6 @@ pytestmark = pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("delayed", ["secret oldest", "secret oldest, over a rotation", "secret release"])
 async def test_no_release_ends_an_epoch_that_may_decrypt(scene, monkeypatch, delayed):
-    entered, honest = [], Changes.enter
-
-    async def recording(changes, content, **how):
-        entered.append(peek_bulletin(content))
-        return await honest(changes, content, **how)
-
     async def retire():
         await client.key_rotate("key-1")
         await cipher.set_oldest(2)
@@ -43,7 +36,7 @@ async def test_no_release_ends_an_epoch_that_may_decrypt(scene, monkeypatch, del
         await retire()
         await cipher.release_epochs()
 
-    monkeypatch.setattr(Changes, "enter", recording)
+    recorded = scene.wire.record("Changes/Enter")
     async with connect(scene) as client:
         cipher = client.cipher("key-1", name="secrets", **ABOUT)
         await cipher.encrypt(b"secret")
@@ -60,6 +53,7 @@ async def test_no_release_ends_an_epoch_that_may_decrypt(scene, monkeypatch, del
             await cipher.set_oldest(1)
         state = await cipher.state()
     assert state.oldest == 1
+    entered = [peek_bulletin(call.requests[0].content) for call in recorded.calls]
     notices = [Notice.read(each) for each in entered if each.kind == Notice.KIND]
     (release,) = (each for each in notices if each.notice.waits)
     for node in scene.committee.nodes.values():

@@ -103,7 +103,7 @@ def test_no_epoch_is_stored_with_a_padded_certificate(five):
 async def test_a_liar_gives_a_new_coordinator_no_padded_certificate(five):
     certificate, liar = five.nodes["ch-1"].keystore.epoch("key-1", 1).certificate, Mock()
     liar.ceremonies.GetCertificate = AsyncMock(return_value=GetCertificateResponse(certificate=padded(certificate)))
-    assert len(await fetch_certificate({"ch-1": liar}, [five.first], "key-1", 1)) == len(certificate)
+    assert len(await fetch_certificate({"ch-1": liar}, [five.roster], "key-1", 1)) == len(certificate)
 
 
 @pytest.mark.sampled(1)

@@ -1,13 +1,10 @@
 """Real clients push and remove data sets: in commands that overlap, and as the heir of several names."""
 
 import re
-from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.progress import silent
 from keyquorum.data import store
 from keyquorum.data.listing import Listing
@@ -16,8 +13,8 @@ from keyquorum.data.sealed.opening import rewrap_header
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_runtime.rpc.claimed import to_verify
 from tests.support.bed.cluster import connect, fails, running_cluster
+from tests.support.bed.lies import rewrite_stored_data_sets
 from tests.support.keys.held_requests import delay
 from tests.support.rights.services import owners
 from tests.support.rights.stored_data import sealed
@@ -51,39 +48,22 @@ async def test_a_data_set_that_has_its_name_keeps_its_epoch(owners, monkeypatch,
     assert await kept_epochs(owners) == [[]] * 3
 
 
-async def test_a_push_of_an_older_header_does_not_release_the_epoch_of_a_rewrap(owners, monkeypatch):
+async def test_a_push_of_an_older_header_does_not_release_the_epoch_of_a_rewrap(owners):
     """The coordinator answers the push with the older header. Each command would release the other's epoch."""
-    honest = store.Store._open
-
     async with connect(owners.scene) as client:
         await client.data_push(path := await sealed(owners, client))
         await client.key_rotate("key-1")
         await client.data_rewrap("scans")
         assert await kept_epochs(owners) == [[2]] * 3
-        headers = [read_sealed(path), None]
-
-        async def older_at_last(*given, **how):
-            entry = await honest(*given, **how)
-            return replace(entry, header=headers.pop() or entry.header)
-
-        monkeypatch.setattr(store.Store, "_open", older_at_last)
+        headers = [read_sealed(path).encoded, None]
+        rewrite_stored_data_sets(owners.scene, lambda stored: setattr(stored, "header", headers.pop() or stored.header))
         await store.Store(client._session).announce(read_sealed(path))
     assert await kept_epochs(owners) == [[1, 2]] * 3
 
 
-def ends_push_with(monkeypatch, header):
+def ends_push_with(scene, header):
     """The coordinator answers ``Complete`` with this header."""
-    honest = store.Store._open
-
-    async def swapped(self, claimed, *given):
-        monkeypatch.setattr(store.Store, "_open", honest)
-        to_verify(claimed).header = header.encoded
-        return await honest(self, claimed, *given)
-
-    async def lie():
-        monkeypatch.setattr(store.Store, "_open", swapped)
-
-    delay(monkeypatch, store.Store, "complete", lie)
+    scene.wire.rewrite("DataStore/Complete", lambda stored: setattr(stored, "header", header.encoded))
 
 
 @pytest.mark.sampled(1)
@@ -92,7 +72,7 @@ async def test_a_push_that_ends_with_a_newer_header_keeps_both_epochs(owners, mo
     async with connect(owners.scene) as client:
         path = await sealed(owners, client)
         await client.key_rotate("key-1")
-        ends_push_with(monkeypatch, await rewrap_header(client._session, read_sealed(path), None, silent))
+        ends_push_with(owners.scene, await rewrap_header(client._session, read_sealed(path), None, silent))
         if meanwhile == "data remove":
             delay(monkeypatch, Listing, "name", lambda: client.data_remove("scans"))
         assert (await client.data_push(path)).epoch == 2
@@ -101,13 +81,13 @@ async def test_a_push_that_ends_with_a_newer_header_keeps_both_epochs(owners, mo
     assert await kept_epochs(owners) == [[2]] * 3
 
 
-async def test_a_push_after_a_rewrap_neither_keeps_nor_reports_the_released_epoch(owners, monkeypatch):
+async def test_a_push_after_a_rewrap_neither_keeps_nor_reports_the_released_epoch(owners):
     async with connect(owners.scene) as client:
         await client.data_push(path := await sealed(owners, client))
         await client.key_rotate("key-1")
         await client.data_rewrap("scans")
         assert (await client.data_push(path)).epoch == 2
-        ends_push_with(monkeypatch, read_sealed(path))
+        ends_push_with(owners.scene, read_sealed(path))
         await fails(Reason.EPOCH, client.data_push(path))
     assert await kept_epochs(owners) == [[2]] * 3
 
@@ -133,18 +113,22 @@ async def test_a_withheld_push_of_inherited_data_is_void_after_the_next_push(own
         about = SimpleNamespace(owner="dora", name="scans", owner_identity=keys.identity.public)
         return SimpleNamespace(description=about, digest=digest, key_id="demo")
 
+    def withhold(request):
+        withheld.append(request.content)
+        raise StateError(Reason.STATE, "withheld")
+
+    withheld = []
     await owners.transfer(dora := owners.new("dora"), owners.alice)
     old, new = header(dora, "a" * 64), header(owners.alice, "b" * 64)
     monkeypatch.setenv("KEYQUORUM_FOR", "dora")
     async with connect(owners.scene) as client:
         listing = await Listing.of(client._session)
-        with monkeypatch.context() as patch:
-            patch.setattr(Changes, "enter", withheld := AsyncMock(side_effect=StateError(Reason.STATE, "withheld")))
+        with owners.scene.wire.rewrite_requests("Changes/Enter", withhold):
             await fails(Reason.STATE, listing.name(old))
         await listing.name(new)
         if "remove" in then:
             await listing.remove(new, by_name=True)
-        await owners.enter(withheld.call_args_list[0].args[0])
+        await owners.enter(withheld[0])
         await fails(Reason.NOT_FOUND, store.require_meant(client._session, old))
 
 

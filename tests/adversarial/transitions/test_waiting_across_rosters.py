@@ -30,7 +30,7 @@ from tests.support.keys import epochs
 from tests.support.keys.epochs import committee, five
 from tests.support.keys.notices import SLOTS, keeping, tell, waited
 from tests.support.logs.documents import cluster
-from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.changes import enter
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.transitions import (
     DAY,
@@ -54,7 +54,6 @@ pytestmark = pytest.mark.slow
 
 def test_words_that_become_a_quorum_under_a_new_rule_end_the_period(tmp_path):
     with open_committee(tmp_path, 5) as (committee, _):
-        let_ledger_decide(committee)
         tell(committee, REGISTER, SLOTS)
         tell(committee, DEREGISTER, SLOTS, ends=False)
         enter(committee, *waited(committee)[:2])
@@ -68,7 +67,6 @@ def test_words_that_become_a_quorum_under_a_new_rule_end_the_period(tmp_path):
 
 def test_a_custodian_whose_older_word_enters_last_offers_a_new_one(tmp_path):
     with open_committee(tmp_path, 5) as (committee, _):
-        let_ledger_decide(committee)
         tell(committee, REGISTER, SLOTS)
         tell(committee, DEREGISTER, SLOTS, ends=False)
         node = committee.nodes["ch-1"]

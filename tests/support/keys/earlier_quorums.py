@@ -1,6 +1,5 @@
 """A cluster that has grown, and what its first quorum can still forge."""
 
-import asyncio
 import hashlib
 import json
 import os
@@ -41,8 +40,12 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import reviews_pb2
 from tests.support.bed import cluster as stated
 from tests.support.bed.cluster import connect, next_roster
+from tests.support.bed.lies import (
+    rewrite_stored_data_sets,
+)
 from tests.support.custodian import PASSPHRASE
 from tests.support.fake_coordinator import share
+from tests.support.keys.erasures import approved
 from tests.support.ledger import MemoryLog
 
 LIARS = ("is-1", "no-1")
@@ -55,15 +58,6 @@ def resign(scene, answer, liar, member, kind, change):
     digest = hashlib.sha256(data := message.SerializeToString()).hexdigest()
     answer.contents[digest] = data
     answer.statements[liar] = replace(said, **{member: digest}).sign(scene.committee.nodes[liar].keystore.identity())
-
-
-async def approved(scene, call):
-    task = asyncio.ensure_future(call)
-    async with asyncio.timeout(40):
-        while not task.done():
-            scene.approve()
-            await asyncio.sleep(0.2)
-    return task.result()
 
 
 def give_policy(scene, more="", version=50):
@@ -262,9 +256,18 @@ async def member(scene, alice, bob, *, removed=True):
     return (await bob._session.unlocked("owner")).identity
 
 
-def show(patch, header):
-    def edit(_, answer):
-        if type(answer).__name__ == "StoredDataSet":
-            answer.header = header.encoded
+def show_header(scene, header, *, once=False):
+    """The coordinator shows this header as the stored one."""
+    shown = []
 
-    on_wire(patch, edit)
+    def edit(stored):
+        if not (once and shown):
+            stored.header = header.encoded
+            shown.append(stored)
+
+    return rewrite_stored_data_sets(scene, edit)
+
+
+def find_header(scene, header):
+    """The coordinator answers each search for a data set with this header."""
+    return scene.wire.rewrite("Sealing/FindData", lambda found: setattr(found, "header", header.encoded))

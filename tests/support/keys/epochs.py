@@ -23,13 +23,13 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import peek_payload, sign, sign_many
 from keyquorum_core.job.data_notice import POSTPONE, REGISTER, DataNotice
 from keyquorum_core.legacy.epoch_lists import KIND
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
+from tests.support.bed.operator_changes import operators_change
 from tests.support.ceremonies import Destroy, Make, certificate_of
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes.changes import enter, owners_change
@@ -141,8 +141,12 @@ def cancellation(committee, ceremony_id, signer=None, **how):
 
 
 def never_got(scene, key_id, epoch, names=("ch-1", "no-1")):
+    lose_epoch(scene.committee, key_id, epoch, names)
+
+
+def lose_epoch(committee, key_id, epoch, names):
     """These custodians are as if they had missed the epoch, or had joined after it."""
-    for node in (scene.committee.nodes[name] for name in names):
+    for node in (committee.nodes[name] for name in names):
         node.epochs.remove(key_id, epoch)
         with node.keystore.transaction():
             node.keystore.change(
@@ -182,8 +186,7 @@ def cancel(committee, ceremony_id):
 def forbid(committee, action, shown):
     """The custodians in ``shown`` decide a policy under which ch-1 refuses this action."""
     text = f'{ALLOW_ALL}@id("hold") forbid (principal, action == Action::"{action}", resource);'
-    body, now = PolicyBundle.make("custodian", ("ch-1",), {"a.cedar": text}).body(), committee.clock.now
-    change = Bulletin("demo", "policy", 2, now, now + 9 * DAY, body, cluster_id=committee.roster.cluster_id)
-    committee.ledger.enter(policy := sign_bulletin(change, [committee.operator.identity]))
+    body = PolicyBundle.make("custodian", ("ch-1",), {"a.cedar": text}).body()
+    committee.ledger.enter(policy := operators_change(committee, "policy", body))
     vouch(committee, shown)
     assert knowing_decided(committee, policy) == set(shown)

@@ -98,8 +98,9 @@ async def lose_a_notice(scene, monkeypatch, backup, erasure):
 
 
 async def approved(scene, call):
-    task = asyncio.create_task(call)
-    async with asyncio.timeout(30):
+    """Awaits the call, while the admins approve everything that they are asked."""
+    task = asyncio.ensure_future(call)
+    async with asyncio.timeout(40):
         while not task.done():
             scene.approve()
             await asyncio.wait([task], timeout=0.1)

@@ -25,6 +25,7 @@ from keyquorum_core.job.service import Service
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.release.protocol import Leaf, LeaseTerms, encode_share, share_info, sign_answer
 from keyquorum_gpu_worker.config import load_config
+from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
@@ -51,10 +52,19 @@ class WorkerLink:
     def __init__(self, scene):
         self.changes = ChangesStub(scene.running.caller("worker", "gpu-1").channel)
         self.confirmed, self.calls = Cache(8), 0
+        self.committee = scene.committee
 
     async def unary(self, method, request):
         self.calls += 1
         return await method(request)
+
+    async def take(self, certificate, earlier_rosters, roster=None):
+        """The rules that a worker with this roster, by default the present one, accepts for a job's epoch."""
+        roster = roster or self.committee.roster
+        envelopes = [sign_roster(earlier, [self.committee.operator.identity]) for earlier in earlier_rosters]
+        rules = rules_of(pb.Job(certificate=certificate, rosters=envelopes), peek_certificate(certificate).plan, roster)
+        await confirm(self, rules, roster, patience=0)
+        return rules
 
 
 class EarlierQuorum:

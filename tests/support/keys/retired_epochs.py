@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
+import io
 
+from keyquorum.data.key_requests import derive
 from keyquorum_coordinator.jobs.stored.leaves import submission_leaf
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest as manifests
 from keyquorum_custodian.decide.release.request import FirstLeaf
+from tests.support.bed.cluster import ABOUT, call_newest, connect, fails
+from tests.support.client_world import job_folder
 
 DAY = 86400
 
@@ -59,3 +63,18 @@ def served(committee, request):
             refusals[name] = error
     assert {(each.reason, each.details["check"]) for each in refusals.values()} <= {(Reason.KEY_STATE, "start")}
     return committee.nodes.keys() - refusals.keys()
+
+
+async def refuses_new_work_under_epoch_1(scene, monkeypatch, folder):
+    """Epoch 1 of ``key-1`` is retired, and the coordinator calls it the newest one."""
+    call_newest(scene, monkeypatch, 1)
+    async with connect(scene) as client:
+        await fails(Reason.EPOCH, client.encrypt("key-1", io.BytesIO(b"new"), io.BytesIO(), **ABOUT))
+        await fails(Reason.EPOCH, client.data_key("key-1", **ABOUT))
+        await fails(Reason.EPOCH, client.key_export("key-1"))
+        await fails(Reason.EPOCH, client.submit(job_folder(folder / "job"), key="key-1"))
+        assert (await client.key("key-1", 1)).state == "retired"
+        scene.wire.rewrite("Keys/ListEpochs", lambda answer: answer.Clear())
+        await fails(Reason.EPOCH, client.key_epochs("key-1"))
+        asking = derive(client._session, "data", "x", key="key-1", export_control="", epoch=1, new_data=True, **ABOUT)
+        await fails(Reason.KEY_STATE, asking)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import sqlite3
 import time
 from dataclasses import replace
 from functools import partial
@@ -23,23 +21,11 @@ from tests.support.ceremonies import approve, order
 from tests.support.keys.held_requests import rotate
 from tests.support.rights.stored_data import seal
 from tests.support.scenes.ceremony_scene import CeremonyScene
-from tests.support.scenes.coordinator import Running
 
 
 def backed_up(scene):
     """Returns the call that restarts the coordinator with its present job database."""
-    config = scene.running.config
-    with contextlib.closing(sqlite3.connect(path := config.path(config.database))) as database:
-        saved = database.serialize()
-
-    async def restore():
-        await scene.running.stop()
-        for each in path.parent.glob(f"{path.name}-*"):
-            each.unlink()
-        path.write_bytes(saved)
-        scene.running = await Running.again(config, scene.committee)
-
-    return restore
+    return partial(scene.restore, scene.backup())
 
 
 async def next_list(scene, client, subject, *, lift=False):
@@ -67,7 +53,6 @@ async def stored_epoch(scene, moved):
 
 async def restore(scene, moved):
     await moved.restore()
-    scene.operator = scene.running.caller("operator", "olga")
     await scene.running.server.sequencer.writable()
     await scene.running.server.catching_up.wait()
     for name in scene.committee.ids:

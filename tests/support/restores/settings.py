@@ -3,6 +3,7 @@
 import json
 import re
 
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.config import CONFIG_NAME
@@ -18,9 +19,12 @@ def configure(committee, name, value):
 
 
 def policy(committee, version, files, signer):
+    """It replaces the newest policy in the ledger of the first open custodian."""
     now, body = committee.clock.now, PolicyBundle.make("custodian", committee.ids, files).body()
-    made = Bulletin("demo", "policy", version, now, now + DAY, body, cluster_id=committee.roster.cluster_id)
-    return sign_bulletin(made, [signer])
+    node = next(iter(committee.nodes.values()), None)
+    newest = node and node.changes.newest(Topic("policy"))
+    place = {"cluster_id": committee.roster.cluster_id, "replaces": newest.digest if newest else ""}
+    return sign_bulletin(Bulletin("demo", "policy", version, now, now + DAY, body, **place), [signer])
 
 
 def backed_up(scene):

@@ -37,7 +37,7 @@ def test_a_custodian_stops_when_a_decided_roster_expires_that_it_has_not_install
     cluster.node.gate.require_roster()
     cluster.clock.now += 1
     error = refused(Reason.EXPIRED, cluster.node.gate.require_roster)
-    assert error.message == "the roster (version 3) has expired"
+    assert error.message == "the roster (version 2) has expired"
 
 
 def test_a_document_ends_when_its_decided_successor_expires_unreviewed(cluster):
