@@ -12,13 +12,11 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.release.ciphertext import epoch_of
-from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import ABOUT, connect, fails, next_roster
 from tests.support.client_world import job_folder
-from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.held_requests import rotate
 from tests.support.keys.older_cluster import older
-from tests.support.restores.data import _destroy, backed_up
+from tests.support.restores.data import _destroy
 from tests.support.rights.stored_data import announced, seal
 
 __all__ = ["announced", "older"]
@@ -32,19 +30,18 @@ async def test_an_older_cluster_cancels_with_a_warning(older, tmp_path, caplog):
     assert "only under `oldest_release: 0.4`" in caplog.text
 
 
-async def test_a_kept_key_ends_with_the_destruction_of_a_later_imported_epoch(older, monkeypatch):
+async def test_a_kept_key_ends_with_the_destruction_of_a_later_imported_epoch(older):
     """The coordinator refuses every look-up after the order."""
 
-    def refuse(_, answer):
-        if isinstance(answer, pb.Key):
-            raise RefusedError(Reason.STATE, "busy")
+    def refuse_look_ups(_progress):
+        older.wire.drop("Keys/Get", error=RefusedError(Reason.STATE, "busy"))
 
     await older.run(await older.plan(Kind.ROTATE))
     await next_roster(older, oldest_release=RELEASE)
     async with connect(older) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         assert epoch_of(await cipher.encrypt(b"before")) == 2
-        erasure = asyncio.create_task(client.key_destroy("key-1", 2, progress=lambda _: on_wire(monkeypatch, refuse)))
+        erasure = asyncio.create_task(client.key_destroy("key-1", 2, progress=refuse_look_ups))
         while not erasure.done():
             older.approve()
             await asyncio.sleep(0.1)
@@ -76,7 +73,7 @@ async def test_an_erasure_from_before_the_upgrade_cannot_be_denied(older, tmp_pa
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("envelope", ["stranger", "padded"])
 async def test_a_spoiled_envelope_in_the_ledger_hides_no_roster(older, monkeypatch, envelope):
-    restore, honest = backed_up(older), Changes.append
+    backup, honest = older.backup(), Changes.append
 
     async def append(self, content, *given, **named):
         if b"keyquorum.roster.v3" in content:
@@ -95,7 +92,7 @@ async def test_a_spoiled_envelope_in_the_ledger_hides_no_roster(older, monkeypat
     assert older.committee.nodes["ch-1"].changes.content(older.committee.roster.digest) == spoiled[0]
     await rotate(older)
     await next_roster(older)
-    await restore()
+    await older.restore(backup)
     await older.running.server.tending.look()
     async with connect(older) as client:
         with await client.data_key("key-1", **ABOUT) as key:

@@ -17,7 +17,6 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.custodian import PASSPHRASE
-from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.status import world
 from tests.support.processes.console import browsing, check_looks, console_of, needs_chromium
 from tests.support.scenes.restoring import all_say, approve, wreck_and_restore
@@ -78,13 +77,12 @@ def test_a_forged_twin_of_a_working_right_is_not_verified_as_ended(world, monkey
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("member", ["what", "then", "remedy"])
 async def test_the_coordinator_writes_no_unmarked_row_into_the_calendar(scene, monkeypatch, capsys, member):
-    def edit(request, answer):
-        if type(request).__name__ == "ClusterStatusRequest":
-            row = "policy (ch-1, de-1)\n2027-01-02 10:00:00 UTC  in 1 d     INVENTED (ch-1, de-1)\nx"
-            answer.ends.add(kind="document", at=int(time.time()) + 600, **{member: row})
+    def edit(answer):
+        row = "policy (ch-1, de-1)\n2027-01-02 10:00:00 UTC  in 1 d     INVENTED (ch-1, de-1)\nx"
+        answer.ends.add(kind="document", at=int(time.time()) + 600, **{member: row})
 
     async with connect(scene):
-        on_wire(monkeypatch, edit)
+        scene.wire.rewrite("Cluster/Status", edit)
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", PASSPHRASE if isinstance(PASSPHRASE, str) else PASSPHRASE.decode())
     await asyncio.to_thread(run, ["cluster", "calendar", "--profile", str(scene.committee.folder / "profile.toml")])
     (line,) = [each for each in capsys.readouterr().out.splitlines() if "INVENTED" in each]
@@ -92,13 +90,12 @@ async def test_the_coordinator_writes_no_unmarked_row_into_the_calendar(scene, m
 
 
 @needs_chromium
-async def test_an_invented_outage_gives_no_verified_losses(scene, monkeypatch):
-    def edit(request, answer):
-        if type(request).__name__ == "ClusterStatusRequest":
-            answer.custodians[0].health.circuit = "open"
+async def test_an_invented_outage_gives_no_verified_losses(scene):
+    def edit(answer):
+        answer.custodians[0].health.circuit = "open"
 
     async with connect(scene):
-        on_wire(monkeypatch, edit)
+        scene.wire.rewrite("Cluster/Status", edit)
     async with (
         console_of(scene.committee.folder / "profile.toml", PASSPHRASE) as console,
         browsing(console.link) as page,

@@ -13,7 +13,7 @@ from keyquorum_core.operators.roster import sign_roster
 from tests.support.bed.cluster import connect, fails, next_roster, running_cluster, scene
 from tests.support.custodian import new_roster, save_keys
 from tests.support.keys.held_requests import hold, rotate
-from tests.support.restores.data import _destroy, backed_up
+from tests.support.restores.data import _destroy
 from tests.support.rights.services import folder
 from tests.support.rights.stored_data import announced, seal
 
@@ -72,13 +72,13 @@ async def test_a_client_follows_new_operators_through_a_restored_coordinator(sce
             (rosters := committee.directory(name) / "rosters").mkdir(exist_ok=True)
             (rosters / f"{committee.roster.version}.json").write_bytes(envelope)
 
-    restore = backed_up(scene)
+    backup = scene.backup()
     async with connect(scene) as client:
         await next_roster(scene)
         await rotate(scene)
         monkeypatch.setattr(f"{next_roster.__module__}.new_roster", with_new_operator)
         await next_roster(scene)
         await next_roster(scene)
-        await restore()
+        await scene.restore(backup)
         await scene.running.server.tending.look()
         assert ((await client.key("key-1")).epoch, client.profile.roster.version) == (2, 4)

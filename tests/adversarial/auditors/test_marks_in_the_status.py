@@ -11,7 +11,6 @@ from rich.console import Console
 from keyquorum.cli.ui.cluster import view
 from keyquorum.console.rendering import render
 from tests.support.bed.cluster import connect, running_cluster, scene
-from tests.support.keys.earlier_quorums import on_wire
 
 __all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
@@ -48,14 +47,10 @@ def console(status, profile):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("lines", [terminal, console])
 @pytest.mark.parametrize("signed", [True, False])
-async def test_what_the_coordinator_invents_is_marked(scene, monkeypatch, lines, signed):
-    def edit(request, answer):
-        if not signed and hasattr(answer, "contents"):
-            answer.ClearField("contents")
-        if type(request).__name__ == "ClusterStatusRequest":
-            invent(answer)
-
-    on_wire(monkeypatch, edit)
+async def test_what_the_coordinator_invents_is_marked(scene, lines, signed):
+    if not signed:
+        scene.wire.rewrite("Changes/State", lambda answer: answer.ClearField("contents"))
+    scene.wire.rewrite("Cluster/Status", invent)
     async with connect(scene) as client:
         shown = lines(await client.status(), client.profile)
     lies = "INVENTED|987654" + ("" if signed else "|imulated hardware")

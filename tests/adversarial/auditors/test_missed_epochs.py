@@ -13,7 +13,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene
 from tests.support.keys.held_requests import rotate
-from tests.support.restores.data import _destroy, backed_up
+from tests.support.restores.data import _destroy
 from tests.support.rights.stored_data import seal
 
 __all__ = ["running_cluster", "scene"]
@@ -32,7 +32,7 @@ async def test_a_push_warns_of_a_retired_epoch(scene, tmp_path, caplog, is_retir
         assert ("which is retired" in caplog.text) is is_retired
 
 
-async def test_a_coordinator_that_denies_an_erasure_gets_no_data(scene, tmp_path, monkeypatch):
+async def test_a_coordinator_that_denies_an_erasure_gets_no_data(scene, tmp_path):
     await rotate(scene)
     async with connect(scene) as client:
         to = await client.key_export("key-1")
@@ -56,7 +56,7 @@ async def test_a_file_of_a_destroyed_epoch_still_repairs_a_rewrapped_data_set(sc
 
 
 async def test_a_coordinator_whose_backup_lacks_a_roster_learns_the_later_epochs(scene, monkeypatch):
-    restore, honest = backed_up(scene), Contents.candidates
+    backup, honest = scene.backup(), Contents.candidates
     await next_roster(scene)
     false = sign_roster(scene.committee.roster, [Identity.generate()])
     await rotate(scene)
@@ -68,7 +68,7 @@ async def test_a_coordinator_whose_backup_lacks_a_roster_learns_the_later_epochs
             yield each
 
     monkeypatch.setattr(Contents, "candidates", liar_first)
-    await restore()
+    await scene.restore(backup)
     server = scene.running.server
     await server.tending.look()
     async with connect(scene) as client:

@@ -10,9 +10,9 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.changes.epochs import ERASED
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.server.calls import ledger_copies
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.keys.held_requests import rotate
+from tests.support.logs.rewriting import restate
 from tests.support.restores.data import _destroy
 from tests.support.rights.stored_data import announced, seal
 
@@ -39,13 +39,10 @@ async def test_a_repair_does_not_send_the_old_header(scene, tmp_path, announced,
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("is_newest", [False, True])
-async def test_one_custodian_cannot_deny_the_erasure(scene, tmp_path, monkeypatch, announced, is_newest):
-    honest = ledger_copies.state
-
-    def state(node, question):
-        found = honest(node, question)
+async def test_one_custodian_cannot_deny_the_erasure(scene, tmp_path, announced, is_newest):
+    def deny(found):
         denied = tuple(TopicState(tag=each.tag) if each.newest_means == ERASED else each for each in found.topics)
-        return replace(found, topics=denied) if node is scene.committee.nodes["ch-1"] else found
+        return replace(found, topics=denied)
 
     await rotate(scene)
     async with connect(scene) as client:
@@ -56,6 +53,6 @@ async def test_one_custodian_cannot_deny_the_erasure(scene, tmp_path, monkeypatc
         lie = update(KeyRow).filter_by(epoch=2).values(state="retired")
         await scene.running.server.database.write(lambda session: session.execute(lie))
         await scene.down("no-1")
-        monkeypatch.setattr(ledger_copies, "state", state)
+        restate(scene, ["ch-1"], deny)
         await fails(Reason.NO_QUORUM, client.data_push(file))
     assert not announced

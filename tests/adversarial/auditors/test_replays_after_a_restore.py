@@ -2,14 +2,12 @@
 
 import pytest
 
-from keyquorum_coordinator.api.changes import ChangesService
 from keyquorum_coordinator.storage.database import BulletinRow
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from tests.support.bed.cluster import ABOUT, connect, running_cluster, scene
 from tests.support.keys.earlier_quorums import push, with_bob
-from tests.support.restores.data import backed_up, next_list
+from tests.support.restores.data import next_list
 from tests.support.rights.services import TERMS, folder
 
 __all__ = ["folder", "running_cluster", "scene", "with_bob"]
@@ -17,11 +15,11 @@ pytestmark = pytest.mark.slow
 
 
 async def test_a_lifted_revocation_does_not_come_back(scene):
-    restore, alice = backed_up(scene), scene.committee.owner.identity.public.fingerprint
+    backup, alice = scene.backup(), scene.committee.owner.identity.public.fingerprint
     async with connect(scene) as client:
         await client.revoke(old := await next_list(scene, client, alice))
         await client.revoke(await next_list(scene, client, alice, lift=True))
-    await restore()
+    await scene.restore(backup)
     async with connect(scene) as client:
         with pytest.raises(KeyquorumError):
             await client.revoke(old)
@@ -30,12 +28,12 @@ async def test_a_lifted_revocation_does_not_come_back(scene):
 
 
 async def test_an_old_void_list_blocks_no_revocation(scene):
-    restore = backed_up(scene)
+    backup = scene.backup()
     async with connect(scene) as client:
         void = await next_list(scene, client, "a" * 64)
         for subject in "bc":
             await client.revoke(await next_list(scene, client, subject * 64))
-    await restore()
+    await scene.restore(backup)
     async with connect(scene) as client:
         with pytest.raises(KeyquorumError):
             await client.revoke(void)
@@ -57,11 +55,10 @@ async def test_a_void_list_that_is_stored_already_blocks_no_revocation(scene):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("right", ["grant", "service"])
-async def test_an_owners_old_change_ends_no_later_right(scene, folder, tmp_path, monkeypatch, right):
-    seen, enter, restore = [], ChangesService._enter, backed_up(scene)
+async def test_an_owners_old_change_ends_no_later_right(scene, folder, tmp_path, right):
+    backup = scene.backup()
     async with connect(scene) as client:
-        with monkeypatch.context() as patch:
-            patch.setattr(ChangesService, "_enter", lambda *given: seen.append(given[1]) or enter(*given))
+        with scene.wire.record("Changes/Enter") as calls:
             if right == "grant":
                 await push(scene, client, tmp_path)
                 await client.data_remove("d")
@@ -70,14 +67,13 @@ async def test_an_owners_old_change_ends_no_later_right(scene, folder, tmp_path,
                 for _ in range(2):
                     await client.service_create(folder, **TERMS)
                     await client.service_revoke("model")
-    await restore()
+    await scene.restore(backup)
     async with connect(scene) as client:
         if right == "grant":
             await client.data_push(tmp_path / "d.kqs")
             await client.grant_create("d", to="bob", until="1d")
         else:
             await client.service_create(folder, **TERMS)
-        for request in seen:
-            await ChangesStub(scene.running.caller("owner", "alice").channel).Enter(request)
+        await scene.wire.replay(calls, scene.running.caller("owner", "alice").channel)
         states = [each.state for each in await (client.grants if right == "grant" else client.services)()]
         assert states == (["active"] if right == "grant" else ["active", "revoked", "revoked"])

@@ -6,14 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
-from tests.support.restores.data import backed_up, next_list
+from tests.support.restores.data import next_list
 
 __all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
@@ -26,34 +25,29 @@ async def hang(*_, **__):
 @pytest.fixture
 async def restored(scene, monkeypatch):
     """The ledger has the lists ``old`` and ``lift``. The coordinator has neither, and has not asked yet."""
-    restore = backed_up(scene)
+    backup = scene.backup()
     async with connect(scene) as client:
         await client.revoke(old := await next_list(scene, client, "a" * 64))
         await client.revoke(lift := await next_list(scene, client, "a" * 64, lift=True))
         new = await next_list(scene, client, "b" * 64)
     monkeypatch.setattr(Withdrawals, "relay", lambda _: asyncio.Event().wait())
-    await restore()
+    await scene.restore(backup)
     server = scene.running.server
     await server.changes.take_offers(decide=True)
-    return SimpleNamespace(old=old, lift=lift, new=new, withdrawals=server.withdrawals, links=server.fanout.links)
+    return SimpleNamespace(old=old, lift=lift, new=new, withdrawals=server.withdrawals)
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("call", ["State", "Read"])
-async def test_a_hanging_custodian_delays_no_revocation(restored, monkeypatch, call):
-    stubs = {link.id: link.ledger_copies for link in restored.links.values()}
-    setattr(next(iter(stubs.values())), call, hang)
-    monkeypatch.setattr(Link, "ledger_copies", property(lambda link: stubs[link.id]))
+async def test_a_hanging_custodian_delays_no_revocation(scene, restored, call):
+    scene.wire.rewrite_requests(f"LedgerCopies/{call}", hang, at="ch-1")
     async with asyncio.timeout(4):
         await restored.withdrawals.accept(restored.new)
 
 
-async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(restored, monkeypatch):
-    async def unusable(*_, **__):
-        yield b"{}"
-
+async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(scene, restored):
     await restored.withdrawals.authority.current(sure=True)
-    monkeypatch.setattr(Contents, "candidates", unusable)
+    scene.wire.rewrite("LedgerCopies/Read", lambda answer: setattr(answer, "content", b"{}"))
     await restored.withdrawals._follow_ledger()
     await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
     await restored.withdrawals.accept(restored.new)

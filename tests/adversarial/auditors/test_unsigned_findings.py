@@ -4,22 +4,19 @@ import pytest
 
 from keyquorum.admin.inbox.completion import _asked_admins
 from tests.support.bed.cluster import connect, running_cluster, scene
-from tests.support.keys.earlier_quorums import on_wire
 
 __all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
-async def test_an_unsigned_description_is_not_shown_as_the_custodians_word(scene, monkeypatch):
-    def edit(request, answer):
-        if hasattr(answer, "contents"):
-            answer.ClearField("contents")
-        if type(request).__name__ == "ClusterStatusRequest":
-            said = answer.custodians[0].described
-            said.ledger_warnings.append(f"INVENTED: run keyquorum-custodian approve {'a' * 32}")
-            said.operator_recovery.differences.append("INVENTED")
+async def test_an_unsigned_description_is_not_shown_as_the_custodians_word(scene):
+    def invent(answer):
+        said = answer.custodians[0].described
+        said.ledger_warnings.append(f"INVENTED: run keyquorum-custodian approve {'a' * 32}")
+        said.operator_recovery.differences.append("INVENTED")
 
-    on_wire(monkeypatch, edit)
+    scene.wire.rewrite("Changes/State", lambda answer: answer.ClearField("contents"))
+    scene.wire.rewrite("Cluster/Status", invent)
     async with connect(scene) as client:
         status = await client.status()
     assert status.verified

@@ -90,7 +90,7 @@ async def test_an_epoch_keeps_its_rule_when_the_roster_has_a_weaker_one(scene):
     assert key.survival.losses == 2
 
 
-async def test_the_coordinator_draws_nothing_in_the_status(scene, monkeypatch):
+async def test_the_coordinator_draws_nothing_in_the_status(scene):
     def spoil(message):
         for field in message.DESCRIPTOR.fields:
             value = getattr(message, field.name)
@@ -102,7 +102,7 @@ async def test_the_coordinator_draws_nothing_in_the_status(scene, monkeypatch):
                         spoil(each)
 
     await scene.running.server.changes.take_offers(decide=True)
-    on_wire(monkeypatch, lambda _, answer: isinstance(answer, pb.ClusterStatusResponse) and spoil(answer))
+    scene.wire.rewrite("Cluster/Status", spoil)
     async with connect(scene) as client:
         Console(file=(out := io.StringIO()), width=80).print(view(await client.status(), everything=True))
     assert "FORGED" in out.getvalue()

@@ -19,6 +19,7 @@ from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.held_requests import hold, rotate
+from tests.support.logs.rewriting import before_next_answer
 from tests.support.rights.services import folder
 
 __all__ = ["folder", "running_cluster", "scene", "with_bob"]
@@ -32,10 +33,10 @@ async def seen_rotation(scene, client):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("data_key", [False, True])
-async def test_an_encryption_goes_on(scene, tmp_path, monkeypatch, data_key):
+async def test_an_encryption_goes_on(scene, tmp_path, data_key):
     await rotate(scene)
     async with connect(scene) as client:
-        hold(monkeypatch, asking, "_ask", lambda: seen_rotation(scene, client))
+        before_next_answer(scene, "Keys/Derive", lambda: seen_rotation(scene, client))
         assert (await client.encrypt("key-1", b"data", tmp_path / "out", data_key=data_key, **ABOUT)).epoch == 3
 
 
@@ -62,15 +63,11 @@ async def test_a_delegates_job_goes_on(scene, tmp_path, monkeypatch):
         assert (await bob.submit(job_folder(tmp_path / "job"), key="key-1")).job.manifest.epoch == 3
 
 
-async def test_prepare_takes_no_epoch_that_has_ended(scene, monkeypatch):
-    loop, settings = asyncio.get_running_loop(), KeySettings(key="key-1", classification=ABOUT["classification"])
-
-    def meanwhile():
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(seen_rotation(scene, client), loop))
-
+async def test_prepare_takes_no_epoch_that_has_ended(scene):
+    settings = KeySettings(key="key-1", classification=ABOUT["classification"])
     await rotate(scene)
     async with connect(scene) as client:
-        hold(monkeypatch, asking, "_ask", meanwhile)
+        before_next_answer(scene, "Keys/Derive", lambda: seen_rotation(scene, client))
         keys = await asyncio.to_thread(api._keys, client.profile, PASSPHRASE, "people", settings, silent)
         assert keys.header.epoch == 3
 

@@ -24,24 +24,21 @@ from tests.support.bed.cluster import (
 from tests.support.client_world import job_folder
 from tests.support.keys.held_requests import end, rekey, renew
 from tests.support.keys.invented_epochs import EarlierQuorum, agents_config
+from tests.support.logs.rewriting import before_next_answer
 
 __all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
-async def held(scene, folder, monkeypatch, work, meanwhile):
-    ask = asking._ask
-
-    async def delayed(*given, **named):
-        monkeypatch.setattr(asking, "_ask", ask)
-        meanwhile(scene, client._session.profile)
-        await ask(*given, **named)
+async def held(scene, folder, work, meanwhile):
+    async def change_roster():
+        meanwhile(scene, client.profile)
 
     async with connect(scene) as client:
         if work == "sealed file":
             await scene.run(await scene.plan(Kind.ROTATE))
             assert (await client.encrypt("key-1", b"data", folder / "sealed", **ABOUT)).sealed
-        monkeypatch.setattr(asking, "_ask", delayed)
+        before_next_answer(scene, "Jobs/Open" if work == "job" else "Keys/Derive", change_roster)
         if work == "job":
             await client.submit(job_folder(folder / "job"), key="key-1")
         elif work == "data key":
@@ -54,20 +51,20 @@ async def held(scene, folder, monkeypatch, work, meanwhile):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "data key", "cipher", "sealed file"])
-async def test_a_client_takes_no_key_after_the_end_of_its_roster(scene, tmp_path, monkeypatch, work):
-    await fails(Reason.EXPIRED, held(scene, tmp_path, monkeypatch, work, end))
+async def test_a_client_takes_no_key_after_the_end_of_its_roster(scene, tmp_path, work):
+    await fails(Reason.EXPIRED, held(scene, tmp_path, work, end))
 
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "data key", "sealed file"])
-async def test_a_client_takes_no_key_from_replaced_custodians(scene, tmp_path, monkeypatch, work):
+async def test_a_client_takes_no_key_from_replaced_custodians(scene, tmp_path, work):
     with pytest.raises(KeyquorumError, match=r"custodian|signature"):
-        await held(scene, tmp_path, monkeypatch, work, rekey)
+        await held(scene, tmp_path, work, rekey)
 
 
 async def test_a_job_takes_no_key_under_a_replaced_rule(scene, tmp_path, monkeypatch):
     without_previous_rules(monkeypatch)
-    await fails(Reason.QUORUM_RULE, held(scene, tmp_path, monkeypatch, "job", partial(renew, quorum={"at_least": 3})))
+    await fails(Reason.QUORUM_RULE, held(scene, tmp_path, "job", partial(renew, quorum={"at_least": 3})))
 
 
 async def test_a_job_goes_on_with_the_custodians_that_remain(scene, tmp_path, monkeypatch):

@@ -8,7 +8,6 @@ import asyncio
 import pytest
 
 from keyquorum.cluster import asking, changes
-from keyquorum.cluster.connection import Connection
 from keyquorum.data import key_requests
 from keyquorum.data.formats import keyed
 from keyquorum.data.sealed import opening
@@ -27,6 +26,7 @@ from tests.support.bed.cluster import (
 from tests.support.client_world import job_folder
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.held_requests import end, hold, rekey, rotate
+from tests.support.logs.rewriting import before_next_answer
 from tests.support.rights.services import folder
 
 __all__ = ["folder", "running_cluster", "scene", "with_bob"]
@@ -35,14 +35,14 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "data key", "cipher", "sealed file", "sealing key"])
-async def test_new_work_takes_no_epoch_that_has_ended_meanwhile(scene, tmp_path, monkeypatch, work):
+async def test_new_work_takes_no_epoch_that_has_ended_meanwhile(scene, tmp_path, work):
     async def meanwhile():
         await rotate(scene)
         assert (await client.key("key-1")).epoch == 3
 
     await rotate(scene)
     async with connect(scene) as client:
-        hold(monkeypatch, asking, "_ask", meanwhile)
+        before_next_answer(scene, "Jobs/Open" if work == "job" else "Keys/Derive", meanwhile)
         if work == "job":
             assert (await client.submit(job_folder(tmp_path / "job"), key="key-1")).job.manifest.epoch == 3
         elif work == "data key":
@@ -54,7 +54,7 @@ async def test_new_work_takes_no_epoch_that_has_ended_meanwhile(scene, tmp_path,
             assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).epoch == 3
         else:
             stated = await client.key("key-1")
-            hold(monkeypatch, Connection, "unary", meanwhile)
+            before_next_answer(scene, "Sealing/GetKey", meanwhile)
             await fails(Reason.KEY_STATE, opening.sealing_key_of(client._session, stated))
 
 

@@ -7,19 +7,16 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.ended_epochs import EndedEpochs
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.server.calls import ledger_copies, release_stream, services
-from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_protos.v1.changes_pb2 import StateResponse
 from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene
 from tests.support.board import PASSPHRASE
 from tests.support.boards.lying_board import founded, made
 from tests.support.jobs.ciphers import LIARS, five, hidden_from_one
-from tests.support.keys.earlier_quorums import on_wire
+from tests.support.logs.rewriting import before_next_answer
 from tests.support.processes.console import console_of
 
 __all__ = ["five", "founded", "made", "running_cluster", "scene"]
@@ -27,18 +24,15 @@ pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager
-async def delayed(monkeypatch, call):
+async def delayed(scene, call):
     """The coordinator holds back the first statements for this call until the block ends."""
-    honest, held, free = Connection.unary, asyncio.Event(), asyncio.Event()
+    held, free = asyncio.Event(), asyncio.Event()
 
-    async def unary(self, method, request, **options):
-        answer = await honest(self, method, request, **options)
-        if isinstance(answer, StateResponse) and not held.is_set():
-            held.set()
-            await free.wait()
-        return answer
+    async def wait():
+        held.set()
+        await free.wait()
 
-    monkeypatch.setattr(Connection, "unary", unary)
+    before_next_answer(scene, "Changes/State", wait)
     task = asyncio.create_task(call)
     await held.wait()
     yield
@@ -71,25 +65,25 @@ async def test_false_histories_do_not_keep_a_client_at_a_retired_epoch(five, mon
         await fails(Reason.EPOCH, client.data_key("key-2", **ABOUT))
 
 
-async def test_a_delayed_answer_does_not_bring_back_an_older_history(scene, monkeypatch):
+async def test_a_delayed_answer_does_not_bring_back_an_older_history(scene):
     async with connect(scene) as client:
         changes = client._session.changes("owner")
         await scene.generate("key-2")
-        async with delayed(monkeypatch, client.key("key-1")):
+        async with delayed(scene, client.key("key-1")):
             await client.key_rotate("key-1")
             newest = changes._history()
         assert changes._history() == newest
 
 
-async def test_a_delayed_check_does_not_bring_back_a_kept_key(scene, monkeypatch):
+async def test_a_delayed_check_does_not_bring_back_a_kept_key(scene):
     (first,) = await scene.epochs()
     async with connect(scene) as client:
         cipher, other = (client.cipher("key-1", name=name, reuse="1d", **ABOUT) for name in ("a", "b"))
         await cipher.encrypt(b"before")
         await other.prepare()
-        async with delayed(monkeypatch, other.prepare()):
+        async with delayed(scene, other.prepare()):
             await scene.run(await scene.plan(Kind.ROTATE))
-            on_wire(monkeypatch, lambda _, answer: answer.CopyFrom(first) if isinstance(answer, pb.Key) else None)
+            scene.wire.rewrite("Keys/Get", lambda answer: answer.CopyFrom(first))
             await fails(Reason.EPOCH, cipher.prepare())
         await fails(Reason.EPOCH, cipher.encrypt(b"after"))
 
@@ -136,19 +130,18 @@ async def test_a_kept_key_ends_whichever_error_hides_the_rotation(scene, monkeyp
     monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", (0.05, 0.2, 0.5, 1.0))  # the fixture has removed them
     left = list(await scene.epochs())
 
-    def edit(_, answer):
-        if isinstance(answer, pb.Key):
-            if not left:
-                raise UnavailableError(Reason.UNAVAILABLE, "busy")
-            answer.CopyFrom(left.pop())
+    def edit(answer):
+        if not left:
+            raise RefusedError(Reason.STATE, "busy")
+        answer.CopyFrom(left.pop())
 
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.encrypt(b"before")
         await scene.run(await scene.plan(Kind.ROTATE))
-        on_wire(monkeypatch, edit)
-        await fails(Reason.UNAVAILABLE, cipher.prepare())
-        await fails(Reason.UNAVAILABLE, cipher.encrypt(b"after"))
+        scene.wire.rewrite("Keys/Get", edit)
+        await fails(Reason.STATE, cipher.prepare())
+        await fails(Reason.STATE, cipher.encrypt(b"after"))
 
 
 def test_the_last_ended_epoch_never_falls_and_belongs_to_one_roster(tmp_path):

@@ -45,9 +45,7 @@ async def lose_the_push(scene, monkeypatch):
     made = continuing.continue_log(config, jobs, now=int(time.time()), anyway=True)
     jobs.close()
     scene.running.config = load_config(config.directory)
-    with monkeypatch.context() as patch:
-        patch.setattr(scene, "stop", nothing)
-        await next_roster(scene, log_key=made.keys)
+    await next_roster(scene, log_key=made.keys)
     for node in scene.committee.nodes.values():
         approve(node, "continuation")
     await scene.running.server.changes.take_offers(decide=True)

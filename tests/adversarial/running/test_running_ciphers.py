@@ -4,14 +4,13 @@ import asyncio
 
 import pytest
 
-from keyquorum.data.small.source import Source
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
 from keyquorum_core.release.ciphertext import epoch_of
-from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene
 from tests.support.jobs.ciphers import five, hidden_from_one
-from tests.support.keys.earlier_quorums import on_wire
+from tests.support.keys.earlier_quorums import stub
+from tests.support.keys.held_requests import hold_answers
 
 __all__ = ["five", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
@@ -28,13 +27,13 @@ async def test_no_encryption_under_an_epoch_that_the_client_has_rotated(five):
         await fails(Reason.NO_QUORUM, cipher.rewrap(old))
 
 
-async def test_a_kept_key_ends_when_a_quorum_states_a_later_epoch(scene, monkeypatch):
+async def test_a_kept_key_ends_when_a_quorum_states_a_later_epoch(scene):
     (first,) = await scene.epochs()
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.encrypt(b"before")
         await scene.run(await scene.plan(Kind.ROTATE))
-        on_wire(monkeypatch, lambda _, answer: answer.CopyFrom(first) if isinstance(answer, pb.Key) else None)
+        scene.wire.rewrite("Keys/Get", lambda answer: answer.CopyFrom(first))
         await fails(Reason.EPOCH, cipher.prepare())
         await fails(Reason.EPOCH, cipher.encrypt(b"after"))
 
@@ -72,19 +71,11 @@ async def test_a_kept_key_ends_with_the_clients_own_destruction(scene):
         await fails(Reason.KEY_STATE, cipher.encrypt(b"no one could open this"))
 
 
-async def test_a_later_call_shares_no_delayed_key_of_an_ended_epoch(scene, monkeypatch):
-    ask, held, free = Source._ask, asyncio.Event(), asyncio.Event()
-
-    async def delayed(*arguments, **options):  # the coordinator holds the custodians' answers back
-        answers = await ask(*arguments, **options)
-        held.set()
-        await free.wait()
-        return answers
-
+async def test_a_later_call_shares_no_delayed_key_of_an_ended_epoch(scene):
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.prepare()
-        monkeypatch.setattr(Source, "_ask", delayed)
+        held, free = hold_answers(stub(client))
         first = asyncio.create_task(cipher.encrypt(b"before"))
         await held.wait()
         await scene.run(await scene.plan(Kind.ROTATE))

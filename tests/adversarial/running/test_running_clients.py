@@ -19,6 +19,7 @@ from keyquorum_protos.v1.changes_pb2 import StateResponse
 from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene, without_previous_rules
 from tests.support.jobs.ciphers import CUT, LIARS, five
 from tests.support.keys.earlier_quorums import on_wire
+from tests.support.logs.rewriting import restate
 
 __all__ = ["five", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
@@ -107,23 +108,21 @@ async def test_an_invented_certificate_ends_with_its_roster(scene, monkeypatch):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("prepares", [False, True])
-async def test_a_cipher_forgets_a_false_registration_with_its_roster(scene, monkeypatch, prepares):
+async def test_a_cipher_forgets_a_false_registration_with_its_roster(scene, prepares):
     """False statements under the first roster stand in for its stolen keys."""
-    state = ledger_copies.state
     async with connect(scene) as client:
         cipher = client.cipher("key-1", **ABOUT)
         mark = (source := await cipher._source()).epochs._mark(source.owner, 1)
 
-        def lie(node, question):
-            said, means = state(node, question), f"1/{REGISTER}"
+        def lie(said):
+            means = f"1/{REGISTER}"
             false = {"newest": "ab" * 32, "decided": "ab" * 32, "newest_means": means, "decided_means": means}
             return replace(said, topics=tuple(replace(t, **false) if t.tag == mark.tag else t for t in said.topics))
 
         def registered():
             return scene.committee.nodes["ch-1"].changes.newest(mark) is not None
 
-        with monkeypatch.context() as patch:
-            patch.setattr(ledger_copies, "state", lie)
+        with restate(scene, scene.committee.ids, lie):
             await cipher.prepare()
         assert not registered()
         await next_roster(scene)
@@ -143,7 +142,7 @@ async def test_a_status_has_one_roster_and_the_clients_own_time(scene, monkeypat
         return await real(changes, *arguments)
 
     monkeypatch.setattr(cluster, "unconfirmed_older", after_a_new_roster)
-    on_wire(monkeypatch, lambda _, answer: isinstance(answer, pb.ClusterStatusResponse) and answer.ClearField("now"))
+    scene.wire.rewrite("Cluster/Status", lambda answer: answer.ClearField("now"))
     async with connect(scene) as client:
         before = client.profile.roster.version
         status = await client.status()

@@ -8,11 +8,10 @@ import pytest
 import keyquorum.aio
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.server.calls import ledger_copies, release_stream, services
-from keyquorum_protos.v1.coordinator_pb2 import ListKeysResponse
 from tests.support.bed.cluster import ABOUT, connect, running_cluster, scene
 from tests.support.custodian import PASSPHRASE
 from tests.support.jobs.ciphers import LIARS, five, hidden_from_one
-from tests.support.keys.earlier_quorums import on_wire, stub
+from tests.support.keys.earlier_quorums import stub
 from tests.support.keys.held_requests import hold_answers
 
 __all__ = ["five", "running_cluster", "scene"]
@@ -38,7 +37,7 @@ async def test_no_encryption_under_an_epoch_whose_successor_a_command_has_shown(
             async with keyquorum.aio.connect(other, passphrase=PASSPHRASE) as operator:
                 await operator.key_rotate("key-2")
             if command == "hidden keys":
-                on_wire(monkeypatch, lambda _, sent: sent.Clear() if isinstance(sent, ListKeysResponse) else None)
+                five.wire.rewrite("Keys/List", lambda answer: answer.Clear())
             if command == "status":
                 shown = [each for each in (await client.status()).keys if each.verified]
             else:

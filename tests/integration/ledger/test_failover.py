@@ -12,7 +12,6 @@ from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import Change
-from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.bed.cluster import next_roster, running_cluster, scene
 from tests.support.bed.committee import found_committee
@@ -113,19 +112,18 @@ async def test_an_idle_coordinator_forks_no_log_after_a_failover(replicated, tmp
         assert all_leaves(idle.server.sequencer._ledger)[: len(before)] == before
 
 
-async def test_a_later_roster_lets_no_custodian_report_old_changes(scene, monkeypatch):
+async def test_a_later_roster_lets_no_custodian_report_old_changes(scene):
     await go_on(scene)
     assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))
-    honest, content = LedgerCopiesService.Read, b"invented"
+    content = b"invented"
     sha256 = hashlib.sha256(content).hexdigest()
     future = Change(kind="any", topic_sha256="0" * 64, content_sha256=sha256, time=1 << 36).to_bytes()
 
-    async def read(self, request, context):
-        if self._node.config.id != "ch-1":
-            return await honest(self, request, context)
-        return ReadResponse(content=content, leaves=[future][request.first :], decided=1)
+    def report(answer):
+        leaves = [future][calls[-1].requests[0].first :]
+        answer.CopyFrom(ReadResponse(content=content, leaves=leaves, decided=1))
 
-    monkeypatch.setattr(LedgerCopiesService, "Read", read)
+    calls = scene.wire.rewrite("LedgerCopies/Read", report, at="ch-1").calls
     await next_roster(scene)
     await eventually(scene.running.server.changes.rosters_entered.is_set)
     assert await scene.running.server.sequencer.find(change_id(sha256)) is None

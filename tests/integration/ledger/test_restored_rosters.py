@@ -11,22 +11,25 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_runtime.tls.channels import FollowingChannel
 from keyquorum_runtime.tls.pairs import TlsIdentity
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
-from tests.support.restores.data import backed_up
 
 __all__ = ["running_cluster", "scene"]
 
 
 @pytest.mark.slow
-async def test_a_liar_cannot_spoil_the_second_roster_after_a_restore(scene, monkeypatch):
-    restore, committee = backed_up(scene), scene.committee
+async def test_a_liar_cannot_spoil_the_second_roster_after_a_restore(scene):
+    backup, committee = scene.backup(), scene.committee
     await next_roster(scene)
     first = committee.roster.digest
     async with connect(scene) as behind:
         await next_roster(scene)
-        liar = committee.nodes["ch-1"].changes
-        honest, false = liar.content, sign_roster(committee.roster, [Identity.generate()]) + b" "
-        monkeypatch.setattr(liar, "content", lambda each: false if each == committee.roster.digest else honest(each))
-        await restore()
+        true = committee.nodes["ch-1"].changes.content(committee.roster.digest)
+
+        def spoil(answer):
+            if answer.content == true:
+                answer.content = sign_roster(committee.roster, [Identity.generate()]) + b" "
+
+        scene.wire.rewrite("LedgerCopies/Read", spoil, at="ch-1")
+        await scene.restore(backup)
         async with connect(scene) as other:
             await other._session.changes().ask([ROSTER], contents=True)  # as an operator's inbox does
         await scene.running.server.tending.look()

@@ -2,12 +2,11 @@
 
 import shutil
 from contextlib import asynccontextmanager
-from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.maintenance import Tending
 from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.cluster import copy_of, enter_roster
 from tests.support.bed.committee import found_committee
 from tests.support.scenes.coordinator import Running
 
@@ -15,13 +14,20 @@ FIVE = [("ch-1", "CH"), ("is-1", "IS"), ("no-1", "NO"), ("ch-2", "CH"), ("is-2",
 LIARS, CUT = ("no-1", "is-2"), "ch-2"
 
 
+async def _found_five(folder, _owners, _policy):
+    committee = found_committee(folder / "custodians", FIVE, {"at_least": 3})
+    async with with_coordinator(committee, folder / "coordinator") as scene:
+        await scene.generate()
+        await scene.generate("key-2")
+    return committee
+
+
 @pytest.fixture
 async def five(tmp_path, monkeypatch):
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
-    async with with_coordinator(found_committee(tmp_path / "c", FIVE, {"at_least": 3}), tmp_path / "k") as made:
-        await made.generate()
-        await made.generate("key-2")
-        yield made
+    """A running cluster of "3 of 5" with ``key-1`` and ``key-2``."""
+    async with copy_of(_found_five, tmp_path, monkeypatch) as scene:
+        await enter_roster(scene)
+        yield scene
 
 
 async def start(scene, names):

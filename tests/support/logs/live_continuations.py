@@ -64,7 +64,7 @@ async def go_on(scene, before=lambda: None, **how):
     jobs = Database(make_engine(config.database_url))
     made = continuing.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
     jobs.close()
-    scene.running = SimpleNamespace(config=load_config(config.directory), stop=AsyncMock())
+    scene.running.config = load_config(config.directory)
     await next_roster(scene, log_key=made.keys)
 
 

@@ -1,7 +1,6 @@
 """Coordinators without a server that change the custodians' answers."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
 
@@ -11,27 +10,23 @@ from keyquorum_core.changes.statement import Statement
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import changes_pb2 as pb
-from keyquorum_runtime.rpc.changes import read_question
 from tests.support.bed.committee import found_committee
+from tests.support.bed.direct_client import DirectConnection
 from tests.support.logs.missed_rosters import CORRUPT, DECEIVED
-from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.transitions import next_roster, vouch
 
 
-class Coordinator:
+class Coordinator(DirectConnection):
     """A connection that carries the statements of the custodians in ``names``, and offers ``rosters``."""
 
-    channel = SimpleNamespace(unary_unary=lambda *_, **__: None)
-
     def __init__(self, committee, rosters, names=None):
-        self.committee, self.names, self.clock = committee, names, committee.clock
+        super().__init__(committee, names)
         self.rosters = {peek_roster(each).digest: each for each in rosters}
 
     async def unary(self, method, request):
         if request.rosters_after:
             return pb.StateResponse(contents=self.rosters)
-        question = read_question(request.question)
-        return pb.StateResponse(statements=signed_statements(self.committee, question, self.names))
+        return await super().unary(method, request)
 
 
 @pytest.fixture
