@@ -92,7 +92,6 @@ def test_the_console_warns_of_a_refusal_in_a_fork(own, caplog):
     )
     opened = open_request(request.signed(asker, committee.roster, now), committee.roster.cluster_id)
     session = liar.session(me)
-    session.profile.principal = lambda _: SimpleNamespace(actor="", name="hospital")
     methods = ApprovalMethods(session, None)
     methods._fingerprints = AsyncMock(return_value={"hospital": me.identity.public.fingerprint})
     methods._requests = AsyncMock(return_value=[opened])

@@ -1,19 +1,14 @@
 """Clients that ask custodians of two histories."""
 
 import asyncio
-import os
-from pathlib import Path
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock, patch
+from unittest.mock import patch
 
 from keyquorum.cluster.changes import Changes
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.rules import name_of
-from keyquorum_protos.v1.changes_pb2 import StateResponse
-from keyquorum_runtime.rpc.changes import read_question
+from tests.support.bed.direct_client import DirectConnection, DirectSession, profile_of
 from tests.support.logs.revocations import Coordinator
 from tests.support.rights.sessions import session_of
-from tests.support.scenes.changes import signed_statements
 from tests.support.scenes.transfers import PERIOD
 from tests.support.scenes.transitions import add_witness, enter_offers, next_roster, vouch
 
@@ -24,30 +19,26 @@ class Liar(Coordinator):
     """Questions go through the real client, with its warnings."""
 
     def changes(self):
-        async def answer(_, request):
-            known = {name_of(each).digest: each for each in self.committee.ledger.contents.values()}
-            statements = signed_statements(self.committee, read_question(request.question), self.names)
-            return StateResponse(statements=statements, contents=known)
-
-        connection = SimpleNamespace(channel=Mock(), unary=answer, clock=self.committee.clock)
-        made = Changes(
-            connection,
-            SimpleNamespace(
-                last_total_loss=lambda: "",
-                roster_sources=(),
-                roster=self.committee.roster,
-                gap_after=lambda: 0,
-                follow_file=lambda: None,
-                state_dir=Path(os.devnull),
-            ),
-        )
-        made.enter = self.enter
-        return made
+        changes = Changes(_Connection(self), profile_of(self.committee))
+        changes.enter = self.enter
+        return changes
 
     def session(self, keys):
-        made = self.listing(keys)._session
-        made.changes, made.unlocked = lambda *_: self.changes(), AsyncMock(return_value=keys)
-        return made
+        session = DirectSession(self.committee, keys)
+        session.changes = lambda *_: self.changes()
+        return session
+
+
+class _Connection(DirectConnection):
+    """Asks the custodians that the liar has chosen at the time of each question."""
+
+    def __init__(self, liar):
+        super().__init__(liar.committee)
+        self._liar = liar
+
+    async def unary(self, method, request, **options):
+        self.names = self._liar.names
+        return await super().unary(method, request, **options)
 
 
 def witnessed(own):

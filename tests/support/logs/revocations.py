@@ -16,6 +16,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.bed.clock import START, Clock
 from tests.support.bed.committee import found_committee
+from tests.support.bed.direct_client import DirectSession
 from tests.support.ceremonies import refused
 from tests.support.scenes.changes import ask, enter, owners_change
 
@@ -32,10 +33,8 @@ class Coordinator:
         self.who = {"owner": "alice", "identity": committee.owner.identity.public}
 
     def listing(self, owner=None):
-        connection = SimpleNamespace(changing=asyncio.Lock())
-        profile = SimpleNamespace(roster=self.committee.roster, principal=lambda _: SimpleNamespace(actor=""))
-        session = SimpleNamespace(connection=lambda _: connection, clock=self.committee.clock, profile=profile)
-        made = ServiceListing(session, self, owner or self.committee.owner)
+        session = DirectSession(self.committee, owner, self.names)
+        made = ServiceListing(session, self, session.keys)
         made._inherited = AsyncMock(return_value=[])
         return made
 
