@@ -22,10 +22,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-async def running(tmp_path, monkeypatch):
+async def running(tmp_path):
     committee, _ = await start_committee()
     made = await Running.start(tmp_path / "coordinator", committee)
-    monkeypatch.setattr(made.server.job_requests, "require_releasable", lambda envelope: asyncio.sleep(0))
     yield made
     await made.stop()
     await committee.stop()

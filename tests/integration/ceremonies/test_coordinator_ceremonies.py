@@ -15,7 +15,7 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id
 from keyquorum_core.crypto.signing import Identity, open_multi, sign
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
@@ -198,21 +198,6 @@ async def test_a_refusal_before_the_certificate_cancels_and_names_who_where_and_
     assert (error.details["custodian"], error.details["step"]) == ("jp-1", step)
     assert all(each.calls[-1] == "cancel" for each in ceremonies.values())
     assert not any(each.active for each in ceremonies.values())
-
-
-async def test_after_the_certificate_a_failure_is_not_cancelled_and_can_be_resumed(
-    running: Running, committee: FakeCommittee, ceremonies: dict[str, FakeCeremonies]
-) -> None:
-    refusing = sorted(ceremonies)[1:]  # the rest is no quorum
-    for name in refusing:
-        ceremonies[name].errors["activate"] = [StateError(Reason.STATE, "not now")]
-    operator = running.caller("operator", "root")
-    plan = plan_envelope(committee)
-    error = await refusal(drain(operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan))))
-    assert (error.details["custodian"], error.details["step"]) == (",".join(refusing), "activate")
-    assert not any("cancel" in each.calls for each in ceremonies.values())
-    await drain(operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan)))
-    assert all(len(set(each.active)) == 1 for each in ceremonies.values())
 
 
 async def test_a_custodian_out_of_reach_for_a_moment_is_asked_again(

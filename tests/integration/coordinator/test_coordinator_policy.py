@@ -58,15 +58,17 @@ class Desk:
         engine = make_engine(self.config.database_url)
         migrations.upgrade(engine)
         self.database = Database(engine)
-        quorum = self.committee.roster.quorum_of()
-        self.policy = CoordinatorPolicy(self.config, quorum, self.database, clock=self.clock)
+        roster = self.committee.roster
+        self.policy = CoordinatorPolicy(
+            self.config, roster.quorum_of(), self.database, clock=self.clock, cluster_id=roster.cluster_id
+        )
 
     @property
     def file(self) -> Path:
         return self.config.path(self.config.bulletins) / "policy.json"
 
     def write(self, text: str, version: int, **changes: object) -> bytes:
-        members = {"cluster": CLUSTER, "text": text, "version": version}
+        members = {"cluster_id": self.committee.roster.cluster_id, "text": text, "version": version}
         envelope = policies.bundle([self.committee.operator], **{**members, **changes})  # type: ignore[arg-type]
         self.file.write_bytes(envelope)
         return envelope
@@ -131,7 +133,10 @@ def test_what_is_refused_leaves_the_last_good_one_also_over_a_restart(desk: Desk
     bad = f'@id("x") permit({SUBMIT}) when {{ resource.colour == "red" }};'
     body = {"custodians": [], "policies": {"bad.cedar": bad}, "seat": "coordinator"}
     now = int(time.time())
-    unfit = sign_bulletin(Bulletin(CLUSTER, "policy", 6, now - 5, now + 500, body), [desk.committee.operator])
+    unfit = sign_bulletin(
+        Bulletin(CLUSTER, "policy", 6, now - 5, now + 500, body, cluster_id=desk.committee.roster.cluster_id),
+        [desk.committee.operator],
+    )
     for refused in (
         lambda: desk.write(policies.ALLOW_ALL, 4),
         lambda: desk.write(policies.ALLOW_ALL, 5),
@@ -154,7 +159,9 @@ def test_an_expired_bundle_or_list_takes_nothing_in(desk: Desk) -> None:
     desk.write(RESEARCH + f'@id("s") forbid({SUBMIT}) when {{ context.sanctions.owner }};', 2, seconds=5000)
     assert desk.denies().details["field"] == "context.sanctions"
     body = ControlledList(1, [ListEntry("owner", "mallory")]).body()
-    listed = Bulletin(CLUSTER, "sanctions-list", 1, start - 5, start + 1000, body)
+    listed = Bulletin(
+        CLUSTER, "sanctions-list", 1, start - 5, start + 1000, body, cluster_id=desk.committee.roster.cluster_id
+    )
     install_document(desk.config, sign_bulletin(listed, [desk.committee.operator]))
     assert desk.policy.check_submission(policies.job()).list_versions == {"export": 0, "sanctions": 1}
     assert desk.denies(owner="mallory").details["policies"] == "s"
@@ -176,10 +183,14 @@ def test_a_clock_that_was_ahead_leaves_no_trace(desk: Desk) -> None:
 
 def test_installing_verifies_first(desk: Desk, committee: FakeCommittee) -> None:
     before = desk.file.read_bytes()
-    good = policies.bundle([committee.operator], cluster=CLUSTER, version=9)
+    good = policies.bundle([committee.operator], cluster_id=committee.roster.cluster_id, version=9)
     for bad, reason in (
-        (policies.bundle([committee.operator], cluster=CLUSTER, custodians=["ch-1"]), Reason.POLICY),
+        (
+            policies.bundle([committee.operator], cluster_id=committee.roster.cluster_id, custodians=["ch-1"]),
+            Reason.POLICY,
+        ),
         (policies.bundle([Identity.generate()], cluster=CLUSTER), Reason.SIGNATURE),
+        (policies.bundle([committee.operator], version=9), Reason.BULLETIN),
         (b"{}", Reason.MALFORMED),
     ):
         with pytest.raises(KeyquorumError) as caught:
@@ -198,7 +209,9 @@ def test_the_command_installs_and_refuses(desk: Desk, committee: FakeCommittee, 
         done = CliRunner().invoke(app, arguments)
         return done.exit_code, done.stdout
 
-    code, out = install(policies.bundle([committee.operator], cluster=CLUSTER, version=2, text=RESEARCH))
+    code, out = install(
+        policies.bundle([committee.operator], cluster_id=committee.roster.cluster_id, version=2, text=RESEARCH)
+    )
     assert (code, json.loads(out)["version"]) == (0, 2)
     assert desk.policy.check_submission(policies.job()).bundle_version == 2
     code, out = install(policies.bundle([Identity.generate()], cluster=CLUSTER, version=3))
@@ -254,7 +267,9 @@ async def test_a_job_denied_at_submission_is_told_to_its_owner_and_to_the_ledger
     config = running.server.config
     text = RESEARCH + f'@id("life") forbid({SUBMIT}) unless {{ resource.lifetime_seconds <= 600 }};'
     assert isinstance(running.committee, FakeCommittee)
-    bundle = policies.bundle([running.committee.operator], cluster=CLUSTER, text=text, version=2)
+    bundle = policies.bundle(
+        [running.committee.operator], cluster_id=running.committee.roster.cluster_id, text=text, version=2
+    )
     (config.path(config.bulletins) / "policy.json").write_bytes(bundle)
     alice, owner = running.caller("owner", "alice"), Owner()
     now = int(time.time())

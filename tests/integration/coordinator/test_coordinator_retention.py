@@ -10,6 +10,7 @@ import pytest
 from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, CUT_SECONDS, IDLE_SECONDS
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.jobs.deletions import job_deletion
 from tests.support.scenes.coordinator import Running, make_folder, refusal, run_job, submit
 
 pytestmark = pytest.mark.slow
@@ -46,8 +47,9 @@ async def states(caller):
 
 async def test_only_its_owner_deletes_a_job_and_only_after_its_end(running, owner, alice):
     job, other = await run_job(owner, alice), await run_job(owner, alice)
-    request = pb.GetJobRequest(job_id=job)
+    request = job_deletion(running, owner, job)
     assert (await refusal(alice.jobs.Delete(request))).reason is Reason.STATE
+    assert (await refusal(alice.jobs.Delete(pb.GetJobRequest(job_id=job)))).reason is Reason.SIGNATURE_MISSING
     cancelled = await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
     assert not (await running.caller("owner", "bob").jobs.Delete(request)).deleted
     assert (await refusal(running.caller("worker", "alice").jobs.Delete(request))).reason is Reason.ROLE
@@ -87,7 +89,7 @@ async def test_a_deleted_job_keeps_only_its_part_and_only_while_another_needs_it
     requests = running.server.job_requests
     await requests.artifacts.reuse(second, owner.name, "inputs", first)
     await alice.jobs.Cancel(pb.CancelJobRequest(job_id=first))
-    assert (await alice.jobs.Delete(pb.GetJobRequest(job_id=first))).deleted
+    assert (await alice.jobs.Delete(job_deletion(running, owner, first))).deleted
     await requests.retention.sweep()
     folder = running.config.directory / "artifacts" / "jobs" / first
     assert {path.relative_to(folder).parts[0] for path in folder.rglob("*") if path.is_file()} == {"inputs"}

@@ -1,4 +1,4 @@
-"""Tests that the coordinator enforces and stores revocations, sends them to every custodian, and logs them."""
+"""Tests that the coordinator enforces and stores revocations, and enters them into the ledger."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ import pytest
 from keyquorum_coordinator.jobs.dispatching.quarantine import entries
 from keyquorum_coordinator.jobs.revocations import MAX_RELAYED
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.types import Revocation, parse_leaf
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee
-from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.jobs.revocations import accept, entry, signed
 from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, refusal, run_job
 from tests.support.scenes.ledger_log import all_leaves
@@ -45,11 +44,6 @@ async def leaves(running: Running) -> list[Revocation]:
     return [leaf for leaf in found if isinstance(leaf, Revocation)]
 
 
-def has(running: Running) -> dict[str, int]:
-    assert isinstance(running.committee, FakeCommittee)
-    return {each.id: each.revocations[0] for each in running.committee.custodians.values()}
-
-
 async def test_a_revoked_job_ends_and_its_worker_is_told_to_stop(running: Running) -> None:
     alice, w1, ops = running.caller("owner", "alice"), running.caller("worker", "w1"), running.caller("operator", "ops")
     job = await run_job(Owner(), alice)
@@ -63,11 +57,11 @@ async def test_a_revoked_job_ends_and_its_worker_is_told_to_stop(running: Runnin
     assert stored.state == "cancelled"
     assert stored.error is not None
     assert stored.error.reason is Reason.REVOKED
-    # Every custodian has it, and the ledger shows it once, also when the same document comes again.
-    assert set(has(running).values()) == {1}
+    # The ledger shows it once, also when the same document comes again.
     assert not (await accept(ops, document)).jobs
     (leaf,) = await leaves(running)
     assert (leaf.target, leaf.subject_sha256) == ("job", hashlib.sha256(job.encode()).hexdigest())
+    assert await running.server.authority.has_change(peek_bulletin(document).digest)
     assert (leaf.document_sha256, leaf.document_version) == (peek_bulletin(document).digest, 1)
 
 
@@ -79,7 +73,7 @@ async def test_a_revoked_owner_loses_its_jobs_and_submits_none(running: Running)
     )
     owner, other = Owner(), Owner("bob")
     mine, theirs = await run_job(owner, alice), await run_job(other, bob)
-    state = await accept(ops, signed(running, 1, entry("owner", owner.identity.public.fingerprint)))
+    state = await accept(ops, first := signed(running, 1, entry("owner", owner.identity.public.fingerprint)))
     assert list(state.jobs) == [mine]
     assert (await running.server.jobs.get(theirs)).state == "ready"
     error = await refusal(alice.jobs.Submit(pb.SubmitRequest(manifest=owner.manifest()[1])))
@@ -89,7 +83,7 @@ async def test_a_revoked_owner_loses_its_jobs_and_submits_none(running: Running)
     assert anew.state == "submitted"
     # After the revocation is lifted, the owner may submit again. Ended jobs stay ended.
     lifted = (entry("owner", owner.identity.public.fingerprint, "it was a mistake"),)
-    await accept(ops, signed(running, 2, lifted=lifted))
+    await accept(ops, signed(running, 2, lifted=lifted, after=first))
     again = await alice.jobs.Submit(pb.SubmitRequest(manifest=owner.manifest()[1]))
     assert again.state == "submitted"
     assert (await running.server.jobs.get(mine)).state == "cancelled"
@@ -120,7 +114,7 @@ async def test_what_a_worker_showed_is_revoked_and_it_gets_no_jobs_until_that_is
         "measurement": f"sev-snp:{MEASUREMENT.hex()}",
         "worker": hashlib.sha256(worker.recipient.public).hexdigest(),
     }[target]
-    state = await accept(ops, signed(running, 1, entry(target, subject)))
+    state = await accept(ops, first := signed(running, 1, entry(target, subject)))
     assert list(state.jobs) == [job]
     assert not await w1.report(job, "running")
     assert (await running.server.jobs.get(job)).state == "ready"  # another worker may take it
@@ -132,7 +126,7 @@ async def test_what_a_worker_showed_is_revoked_and_it_gets_no_jobs_until_that_is
     error = await refusal(_release(w2, job, worker.evidence(statements)))
     assert error.reason is Reason.REVOKED
     assert (await refusal(claim(w2))).reason is Reason.QUARANTINED
-    await accept(ops, signed(running, 2, lifted=(entry(target, subject, "it was found"),)))
+    await accept(ops, signed(running, 2, lifted=(entry(target, subject, "it was found"),), after=first))
     assert (await claim(w1, job)).job_id == job
     assert all(each.lifted_at and "version 2" in each.why for each in await running.server.database.read(entries))
     assert [leaf.target for leaf in await leaves(running)] == [target]
@@ -156,13 +150,14 @@ async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(runni
     past = int(time.time()) - 100
     for document, reason in (
         (signed(running, 3, entry("job", JOB), signer=Identity.generate()), Reason.SIGNATURE),
-        (signed(running, 3, entry("job", JOB)), Reason.ROLLBACK),  # leaves the owner out
+        (signed(running, 3, entry("job", JOB), after=good), Reason.ROLLBACK),  # leaves the owner out
         (signed(running, 1, entry("job", JOB)), Reason.ROLLBACK),
         (signed(running, 2, entry("job", JOB)), Reason.ROLLBACK),
         (signed(running, 3, entry("job", "x")), Reason.MALFORMED),
         (signed(running, 3, issued_at=past - 1, expires_at=past), Reason.EXPIRED),
         (signed(running, 3, kind="inventory"), Reason.BULLETIN),
         (signed(running, 3, cluster="elsewhere"), Reason.BULLETIN),
+        (signed(running, 3, cluster_id=""), Reason.BULLETIN),
         (b"{}", Reason.MALFORMED),
         (b" " * (MAX_RELAYED + 1), Reason.TOO_LARGE),
     ):
@@ -172,68 +167,14 @@ async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(runni
     assert len(await leaves(running)) == 2
 
 
-async def test_each_custodian_gets_a_version_once(running: Running) -> None:
-    await accept(running.caller("operator", "ops"), signed(running, 1, entry("job", JOB)))
-    assert [each.versions_received for each in running.committee.custodians.values()] == [[1]] * 5
-
-
-async def test_a_custodian_that_was_away_is_given_the_present_version(running: Running) -> None:
-    assert isinstance(running.committee, FakeCommittee)
-    first = next(iter(running.committee.custodians.values()))
-    first.behaviour.revoke_error = UnavailableError(Reason.UNAVAILABLE, "it is being restarted")
-    ops = running.caller("operator", "ops")
-    state = await accept(ops, signed(running, 1, entry("job", JOB)))
-    problems = {each.custodian: each.problem for each in state.custodians if each.problem}
-    assert list(problems) == [first.id]
-    assert "UNAVAILABLE" in problems[first.id]
-    first.behaviour.revoke_error = None
-    await running.server.withdrawals.relay_once()
-    assert set(has(running).values()) == {1}
-    # A custodian that lost the document says so when it describes itself, and gets it again.
-    first.revocations = (0, "")
-    await running.server.fanout.links[first.id].probe()
-    await running.server.withdrawals.relay_once()
-    assert set(has(running).values()) == {1}
-    assert not running.server.withdrawals.problems
-
-
-async def test_a_custodian_with_a_newer_version_is_left_alone_and_said(running: Running) -> None:
-    assert isinstance(running.committee, FakeCommittee)
-    first = next(iter(running.committee.custodians.values()))
-    first.revocations = (7, "7" * 64)
-    await running.server.fanout.links[first.id].probe()
-    state = await accept(running.caller("operator", "ops"), signed(running, 1, entry("job", JOB)))
-    (problem,) = [each.problem for each in state.custodians if each.custodian == first.id]
-    assert "version 7" in problem
-    assert first.revocations == (7, "7" * 64)
-
-
-async def test_killed_between_storing_and_handing_on_it_goes_on_from_there(running: Running) -> None:
-    """Only the transaction matters: a coordinator that starts after it relays the document, enforces it and logs it."""
-    assert isinstance(running.committee, FakeCommittee)
-    for custodian in running.committee.custodians.values():
-        custodian.behaviour.revoke_error = UnavailableError(Reason.UNAVAILABLE, "the coordinator died before")
+async def test_a_restarted_coordinator_still_enforces_a_list_and_has_logged_it_once(running: Running) -> None:
     job, manifest = Owner().manifest()
     await accept(running.caller("operator", "ops"), signed(running, 1, entry("job", job)))
-    assert set(has(running).values()) == {0}
     await running.stop()
-    for custodian in running.committee.custodians.values():
-        custodian.behaviour.revoke_error = None
     again = await Running.again(running.config, running.committee)
     try:
-        await again.server.withdrawals.relay_once()
-        assert set(has(again).values()) == {1}
         alice = again.caller("owner", "alice")
         assert (await refusal(alice.jobs.Submit(pb.SubmitRequest(manifest=manifest)))).reason is Reason.REVOKED
         assert len(await leaves(again)) == 1
     finally:
         await again.stop()
-
-
-async def test_operators_see_who_has_which_version(running: Running) -> None:
-    ops = running.caller("operator", "ops")
-    assert (await ops.revocations.Get(pb.GetRevocationsRequest())).document == b""
-    document = signed(running, 4, entry("policy", "c" * 64))
-    await accept(ops, document)
-    state = await ops.revocations.Get(pb.GetRevocationsRequest())
-    assert {(each.version, each.digest) for each in state.custodians} == {(4, peek_bulletin(document).digest)}

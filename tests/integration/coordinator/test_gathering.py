@@ -12,8 +12,7 @@ from keyquorum_coordinator.jobs.stored import moves
 from keyquorum_coordinator.jobs.stored.moves import take_all
 from keyquorum_coordinator.jobs.stored.states import MAX_ATTEMPTS
 from keyquorum_coordinator.jobs.stored.uploads import parts_of
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.job.options import JobOptions
+from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.ranks import Card
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
@@ -24,12 +23,11 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-async def running(tmp_path, committee, monkeypatch):
-    """A coordinator whose clock a test can put forward. The fake committee's roster has no cluster id."""
+async def running(tmp_path, committee):
+    """A coordinator whose clock a test can put forward."""
     ahead = [0]
     running = await Running.start(tmp_path / "coordinator", committee, clock=lambda: time.time() + ahead[0])
-    running.ahead, running.checked = ahead, running.server.job_requests.require_releasable
-    monkeypatch.setattr(running.server.job_requests, "require_releasable", lambda envelope: asyncio.sleep(0))
+    running.ahead = ahead
     yield running
     await running.stop()
 
@@ -48,12 +46,6 @@ async def started(running, owner, alice, nodes=2):
     assert [(each.job_id, each.rank) for _, each in ranks] == [(job, rank) for rank in range(nodes)]
     assert await proceeds(*ranks[0])
     return job, ranks
-
-
-@pytest.mark.quick
-async def test_a_roster_that_permits_older_releases_refuses_the_job(running, owner):
-    with pytest.raises(RefusedError, match="cluster id"):
-        await running.checked(owner.manifest(options=JobOptions(nodes=2))[1])
 
 
 async def test_too_few_workers_get_no_rank_and_stay_free_for_other_jobs(running, owner, alice):

@@ -16,6 +16,7 @@ from keyquorum_core.job.manifest import Resources, open_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
+from tests.support.jobs.deletions import job_deletion
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim, refusal, run_job, submit
 
 pytestmark = pytest.mark.slow
@@ -210,7 +211,7 @@ async def test_a_shared_folder_is_its_owners_and_stays_while_a_job_needs_it(runn
     assert (await refusal(worker.upload(second, "folder", b"forged"))).reason is Reason.ROLE
     monkeypatch.setattr(running.server.job_requests.retention, "_seconds", -1)  # every ended job is due
     await running.server.job_requests.retention.sweep()
-    assert "array" in (await refusal(alice.jobs.Delete(pb.GetJobRequest(job_id=first)))).message
+    assert "array" in (await refusal(alice.jobs.Delete(job_deletion(running, owner, first)))).message
     await alice.jobs.Cancel(pb.CancelJobRequest(job_id=second))
     await running.server.job_requests.retention.sweep()
     assert not (await alice.jobs.List(pb.ListJobsRequest())).jobs

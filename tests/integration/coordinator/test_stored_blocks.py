@@ -39,6 +39,7 @@ from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.retry import Backoff
+from tests.support.jobs.deletions import data_set_deletion
 from tests.support.outside import s3
 from tests.support.rights.uploads import ALICE, BLOCKS, DIGESTS, header_of
 from tests.support.scenes.coordinator import Running, claim, refusal, run_job
@@ -183,7 +184,7 @@ async def test_no_other_block_replaces_one_of_a_complete_data_set(running, alice
     assert bucket.objects == before
 
 
-async def test_a_store_that_refuses_changes_or_loses_a_block(alice, bucket):
+async def test_a_store_that_refuses_changes_or_loses_a_block(running, alice, bucket):
     async with transfer(alice) as blocks:
         path = blocks.layout.path(1, DIGESTS[1])
         for changed in (bytes(1000), BLOCKS[1][:-1]):
@@ -197,7 +198,7 @@ async def test_a_store_that_refuses_changes_or_loses_a_block(alice, bucket):
         bucket.refuse = 403, "ExpiredToken"
         assert await reason(blocks.read(0, DIGESTS[0])) == "STORAGE"
     bucket.refuse = None
-    await DataStoreStub(alice.channel).Remove(NAME)
+    await DataStoreStub(alice.channel).Remove(data_set_deletion(running, ALICE, HEADER.digest))
     assert not [each for each in bucket.objects if each.startswith("data/")]
 
 

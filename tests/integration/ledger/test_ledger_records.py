@@ -25,6 +25,7 @@ from keyquorum_core.job.manifest import MANIFEST_TYPE
 from keyquorum_core.leaves.types import (
     NOTHING,
     Ceremony,
+    Change,
     JobDenied,
     JobSubmitted,
     LedgerLeaf,
@@ -54,14 +55,16 @@ class Scene:
         self.operator = running.caller("operator", "root")
 
     async def leaves(self, count: int = 0) -> list[LedgerLeaf | Leaf]:
-        """All leaves of the ledger, once there are ``count`` and nothing waits in the outbox."""
+        """All leaves of the ledger except changes, once there are ``count`` and nothing waits in the outbox."""
         server = self.running.server
         for _ in range(500):
             waiting = await server.database.read(lambda s: s.scalar(select(func.count()).select_from(OutboxRow)))
-            if not waiting and server.sequencer.latest.checkpoint.size >= count:
+            leaves = [parse_leaf(leaf) for leaf in all_leaves(server.sequencer._ledger)]
+            records = [leaf for leaf in leaves if not isinstance(leaf, Change)]
+            if not waiting and len(records) >= count:
                 break
             await asyncio.sleep(0.01)
-        return [parse_leaf(leaf) for leaf in all_leaves(server.sequencer._ledger)]
+        return records
 
     async def of(self, kind: type[Any], count: int = 0) -> list[Any]:
         return [leaf for leaf in await self.leaves(count) if isinstance(leaf, kind)]
@@ -135,7 +138,7 @@ async def test_what_a_killed_coordinator_left_in_the_outbox_comes_into_the_ledge
     job, manifest = scene.owner.manifest()
     await scene.alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
     await scene.alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
-    assert len(all_leaves(server.sequencer._ledger)) == 2, "the roster and the submission"
+    assert not any(isinstance(parse_leaf(leaf), Result) for leaf in all_leaves(server.sequencer._ledger))
     await server.stop(0)
     again = await Running.again(scene.running.config, scene.running.committee)
     scene.running.server = again.server
@@ -260,6 +263,6 @@ async def test_metrics_tell_of_the_ledger(scene: Scene) -> None:
     registry = scene.running.server.metrics.registry
     appended = registry.get_sample_value("keyquorum_coordinator_ledger_append_seconds_count")
     size = registry.get_sample_value("keyquorum_coordinator_ledger_size")
-    assert before <= size <= len(await scene.leaves())
+    assert before <= size <= scene.running.server.sequencer.latest.checkpoint.size
     assert 0 < appended <= size
     assert (registry.get_sample_value("keyquorum_coordinator_ledger_checkpoint_time") or 0) > 1_700_000_000

@@ -27,7 +27,7 @@ from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.ledger.stores.leaf_store import MovedError
 from keyquorum_coordinator.storage.database import Base, Database, make_engine
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.leaves.types import parse_leaf
+from keyquorum_core.leaves.types import Change, JobSubmitted, RosterInUse, parse_leaf
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee
@@ -339,10 +339,19 @@ async def test_two_coordinators_serve_one_log(server: Postgres, tmp_path: Path) 
     for each in running:
         _, manifest = owner.manifest()
         await each.caller("owner", "alice").jobs.Submit(pb.SubmitRequest(manifest=manifest))
-    sizes = [(await each.server.sequencer.reach(3)).checkpoint.size for each in running]
-    assert sizes == [3, 3], "the roster once, and both jobs"
-    leaves = all_leaves(first.server.sequencer._ledger)
-    assert leaves == all_leaves(second.server.sequencer._ledger)
+
+    def records():
+        leaves = map(parse_leaf, all_leaves(second.server.sequencer._ledger))
+        return [type(leaf) for leaf in leaves if not isinstance(leaf, Change)]
+
+    async with asyncio.timeout(20):
+        while len(records()) < 3:
+            await second.server.sequencer.published()
+            await asyncio.sleep(0.02)
+    assert records() == [RosterInUse, JobSubmitted, JobSubmitted]
+    leaves = all_leaves(second.server.sequencer._ledger)
+    await first.server.sequencer.reach(len(leaves))
+    assert leaves == all_leaves(first.server.sequencer._ledger)[: len(leaves)]
     assert [parse_leaf(each).to_bytes() for each in leaves] == leaves
 
     # A job runs through one of them. The other one proves to its owner that the ledger has the release.

@@ -4,6 +4,7 @@ import pytest
 
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.jobs.deletions import job_deletion
 from tests.support.restores.tables import database_of, start_with
 from tests.support.scenes.coordinator import refusal
 
@@ -39,14 +40,14 @@ async def test_the_first_commit_takes_the_key_and_cancels_the_other_uploads(runn
     assert await holders(running.caller("owner", "bob")) == []
 
 
-async def test_a_key_is_free_after_a_cancelled_upload_and_after_a_deletion(owner, alice):
+async def test_a_key_is_free_after_a_cancelled_upload_and_after_a_deletion(running, owner, alice):
     await alice.jobs.Cancel(pb.CancelJobRequest(job_id=await begin(alice, owner)))
     assert await holders(alice) == []
     job = await begin(alice, owner)
     await commit(alice, owner, job)
     await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
     assert await holders(alice) == [(job, "cancelled")]
-    await alice.jobs.Delete(pb.GetJobRequest(job_id=job))
+    await alice.jobs.Delete(job_deletion(running, owner, job))
     assert await holders(alice) == []
 
 

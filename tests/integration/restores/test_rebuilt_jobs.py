@@ -20,6 +20,7 @@ from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support.jobs.deletions import job_deletion
 from tests.support.outside.postgres import Wire, postgres
 from tests.support.restores.ledger import eventually
 from tests.support.restores.tables import RESULT, database_of, finish, lost, records, renumber, rewrite, start_with
@@ -46,7 +47,7 @@ async def test_no_answer_about_a_job_changes(running, owner, alice, worker, data
     await finish(worker, done)
     for job in (cancelled, deleted):
         await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job, why="consent was withdrawn"))
-    await alice.jobs.Delete(pb.GetJobRequest(job_id=deleted))
+    await alice.jobs.Delete(job_deletion(running, owner, deleted))
     waiting = await run_job(owner, alice, b"later")
 
     async def answers():
@@ -171,7 +172,7 @@ async def test_a_store_that_is_replaced_under_a_running_coordinator_is_noticed(r
     await settle(running)
     shutil.copytree(store, tmp_path / "copy")
     await alice.jobs.Cancel(pb.CancelJobRequest(job_id=deleted, why="no"))
-    await alice.jobs.Delete(pb.GetJobRequest(job_id=deleted))
+    await alice.jobs.Delete(job_deletion(running, owner, deleted))
     done = await run_job(owner, alice)
     await finish(worker, done)
     await settle(running)

@@ -27,8 +27,8 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.notes import parse_note
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import Operator, Roster, RosterCustodian
-from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, window_of
+from keyquorum_core.operators.roster import RELEASE, Operator, Roster, RosterCustodian
+from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, sign_receipts, window_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import to_status
@@ -193,7 +193,9 @@ class FakeCustodian(rpc.CustodianServicer):
             leaf, share = Leaf.parse(request.leaf), answer.share
             share.key_id, share.epoch = leaf.key_id, leaf.epoch
             about = bytes.fromhex(leaf.manifest_sha256), leaf.hash(), self.id, leaf.key_id, leaf.epoch
-            share.signature = sign_answer(ANSWER_KEY, *about, share.window, share.sealed).signature
+            signed = sign_answer(ANSWER_KEY, *about, share.window, share.sealed)
+            (signed,) = sign_receipts([(signed, *about[:2])], self.identity)
+            share.signature, share.identity_signature = signed.signature, signed.identity_signature
         return answer
 
     def now(self) -> int:
@@ -229,7 +231,7 @@ class FakeCustodian(rpc.CustodianServicer):
 
 @dataclass
 class FakeCommittee:
-    """Five custodians, an operator and a coordinator's TLS identity, with a roster of all of them."""
+    """Five custodians, an operator and a coordinator's TLS identity, with a new cluster's roster of all of them."""
 
     custodians: dict[str, FakeCustodian]
     coordinator: TlsIdentity
@@ -239,7 +241,10 @@ class FakeCommittee:
 
     @classmethod
     async def start(
-        cls, prepare: Callable[[FakeCustodian], None] = lambda custodian: None, rule: dict[str, object] | None = None
+        cls,
+        prepare: Callable[[FakeCustodian], None] = lambda custodian: None,
+        rule: dict[str, object] | None = None,
+        oldest_release: str = RELEASE,
     ) -> FakeCommittee:
         now = int(time.time())
         coordinator = self_signed(CLUSTER, "coordinator", "main", now=now)
@@ -261,6 +266,7 @@ class FakeCommittee:
             operator_threshold=1,
             coordinator_tls=(coordinator.certificate.decode(),),
             log_key=log.keys,
+            oldest_release=oldest_release,
         )
         return cls(custodians, coordinator, operator, log, roster)
 

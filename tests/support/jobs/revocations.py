@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_custodian import CLUSTER, FakeCommittee
 from tests.support.scenes.coordinator import Caller, Running
@@ -22,11 +22,14 @@ def signed(
     *revoked: dict[str, object],
     lifted: tuple[dict[str, object], ...] = (),
     signer: Identity | None = None,
+    after: bytes = b"",
     **changes: Any,
 ) -> bytes:
     now = int(time.time())
     members: dict[str, Any] = {
         "cluster": CLUSTER,
+        "cluster_id": running.committee.roster.cluster_id,
+        "replaces": peek_bulletin(after).digest if after else "",
         "kind": "revocations",
         "version": version,
         "issued_at": now - 5,

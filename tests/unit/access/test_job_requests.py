@@ -21,6 +21,7 @@ from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import Peer
 from tests.support.fakes.fake_custodian import CLUSTER, FakeCommittee
 from tests.support.jobs.artifacts import OUTPUT, Scene
+from tests.support.jobs.deletions import job_deletion
 from tests.support.jobs.revocations import entry, signed
 from tests.support.rights.key_requests import REQUEST
 from tests.support.scenes.coordinator import Owner, Running, new_job
@@ -75,8 +76,6 @@ async def test_a_job_that_no_quorum_would_release_is_not_admitted(requests, monk
     monkeypatch.setattr(advice, "PolicyAdviceStub", Refusing)
     with refusal(Reason.POLICY, "so no quorum is left: no such image is allowed"):
         await submit(requests, ALICE, TEAM.manifest(options=JobOptions(worker_images=("old",)))[1])
-    with refusal(Reason.UNSUPPORTED, "a job on several machines needs a roster with a cluster id"):
-        await submit(requests, ALICE, TEAM.manifest(options=JobOptions(nodes=2))[1])
 
 
 async def test_only_a_doubt_about_a_key_needs_a_quorum_to_confirm_it(running, requests, monkeypatch):
@@ -99,7 +98,7 @@ async def test_a_revoked_owner_gets_no_key_and_deletes_no_job(running, requests)
     with refusal(Reason.REVOKED, "the operators revoked this owner"):
         await first_of(requests.derive(ALICE, request.sign(TEAM.identity)))
     with refusal(Reason.REVOKED, "the operators revoked this owner"):
-        await requests.delete(ALICE, job, b"")
+        await requests.delete(ALICE, job, job_deletion(running, TEAM, job).deletion)
 
 
 # -- delegates ---------------------------------------------------------------------------------------------------------
