@@ -31,7 +31,7 @@ from tests.support.keys.epochs import (
     never_got,
     plant,
 )
-from tests.support.legacy.committees import open_older_committee, open_upgraded_committee
+from tests.support.legacy.committees import list_of, open_older_committee, open_upgraded_committee
 from tests.support.logs.continuations import (
     bring_back,
     continue_real_log,

@@ -17,7 +17,8 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
-from tests.support.keys.earlier_quorums import bobs_profile, kept, on_wire, with_bob
+from tests.support.bed.lies import rewrite_stored_data_sets
+from tests.support.keys.earlier_quorums import bobs_profile, kept, with_bob
 from tests.support.keys.held_requests import rotate
 from tests.support.restores.data import _destroy
 from tests.support.rights.services import owners
@@ -89,7 +90,7 @@ async def test_a_team_repairs_what_a_member_has_rewrapped(scene, tmp_path, pushe
     assert all(kept(scene, 3))
 
 
-async def test_a_repair_does_not_end_with_the_erased_header(scene, tmp_path, monkeypatch):
+async def test_a_repair_does_not_end_with_the_erased_header(scene, tmp_path):
     await rotate(scene)
     async with connect(scene) as alice:
         old = seal(scene, await alice.key_export("key-1"), tmp_path)
@@ -99,9 +100,8 @@ async def test_a_repair_does_not_end_with_the_erased_header(scene, tmp_path, mon
         await _destroy(scene, 2)
         headers = [read_sealed(new)]
 
-        def edit(_, answer):
-            if type(answer).__name__ == "StoredDataSet":
-                answer.header = (headers.pop() if headers else read_sealed(old)).encoded
+        def edit(stored):
+            stored.header = (headers.pop() if headers else read_sealed(old)).encoded
 
-        on_wire(monkeypatch, edit)
+        rewrite_stored_data_sets(scene, edit)
         await fails(Reason.EPOCH, alice.data_push(old))

@@ -15,12 +15,11 @@ from keyquorum_core.changes import owners
 from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.encoding.names import is_printable
 from keyquorum_core.operators.roster import sign_roster
-from keyquorum_protos.v1 import changes_pb2
-from keyquorum_protos.v1 import coordinator_pb2 as pb
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
 from scripts.vectors.vector_files import NOW, identity
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
-from tests.support.keys.earlier_quorums import caller, grow, invent, on_wire
+from tests.support.bed.lies import rewrite_status_statements
+from tests.support.keys.earlier_quorums import caller, grow, invent
 from tests.support.logs.vectors import Ledger
 
 __all__ = ["running_cluster", "scene"]
@@ -55,15 +54,13 @@ async def test_the_audit_counts_no_real_key_as_a_drill(scene, monkeypatch, tmp_p
     digest, envelope = invent(scene, 2, canary=True)
     await grow(scene)
 
-    def edit(request, answer):
-        if isinstance(answer, changes_pb2.StateResponse) and request.question.status:
-            answer.statements.clear()
-        if isinstance(answer, pb.ClusterStatusResponse):
-            next(x for x in answer.epochs if x.epoch == 2).certificate_digest = digest
-        if isinstance(answer, pb.ListKeysResponse):
-            answer.keys.add(key_id="key-1", epoch=2, certificate=envelope)
+    def name_invention(status):
+        next(row for row in status.epochs if row.epoch == 2).certificate_digest = digest
 
-    on_wire(monkeypatch, edit)
+    rewrite_status_statements(scene, lambda answer: answer.statements.clear())
+    scene.wire.rewrite("Cluster/Status", name_invention)
+    for rpc in ("Keys/List", "Keys/ListEpochs"):
+        scene.wire.rewrite(rpc, lambda answer: answer.keys.add(key_id="key-1", epoch=2, certificate=envelope))
     assert await canaries_of_the_audit(scene, monkeypatch, tmp_path) == []
 
 

@@ -11,7 +11,7 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support.bed.operator_changes import operators_change
-from tests.support.boards.reviews import change, complete, question, scene
+from tests.support.boards.reviews import complete, question, scene
 from tests.support.ceremonies import Make, refused
 from tests.support.policies import ALLOW_ALL
 from tests.support.restores.custodians import ME, bring_back, restore
@@ -72,7 +72,7 @@ def test_a_custodian_that_has_returned_without_a_testimony_reviews_later_documen
     node.restoration.vouch(nonce, some)
     DocumentReview(node.config).choose("review")
     committee.clock.now += 3600
-    later = change(committee, "inventory", inventory_json())
+    later = operators_change(committee, "inventory", inventory_json())
     enter(committee, later, cosigners=None if decided else committee.ids[:3])
     assert node.bulletins.digest("inventory") != peek_bulletin(later).digest
     with suppress(KeyquorumError):

@@ -6,11 +6,12 @@ import pytest
 
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CosignedNote
+from tests.support.bed.operator_changes import operators_change
 from tests.support.ceremonies import Destroy
 from tests.support.logs.continuations import last, withdrawal
 from tests.support.logs.releases import lines, made, outcome, release, request_in, revocation, with_witness
@@ -26,7 +27,7 @@ def erasure(c):
 
 def short_policy(c):
     now, body = int(c.clock()), PolicyBundle.make("custodian", tuple(c.ids), {"a.cedar": ALLOW_ALL}).body()
-    change = Bulletin("demo", "policy", 9, now, now + 2 * DAY, body, cluster_id=c.roster.cluster_id)
+    change = replace(peek_bulletin(operators_change(c, "policy", body)), expires_at=now + 2 * DAY)
     return [sign_bulletin(change, [c.operator.identity])]
 
 

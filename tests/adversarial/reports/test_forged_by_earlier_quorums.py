@@ -7,7 +7,7 @@ import time
 from base64 import b64decode
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -40,6 +40,7 @@ from tests.support.bed.lies import (
 from tests.support.fake_coordinator import share
 from tests.support.keys.earlier_quorums import (
     LIARS,
+    ForgedStream,
     approved,
     bobs_profile,
     forged_outcome,
@@ -82,7 +83,7 @@ def liars_open(scene, client, rule, header, parts, grant=b""):
             sealed = seal(to, plain, share_info(leaf.hash(), name, to))
             made = sign_answer(w.answer_key, b.subject, leaf.hash(), name, "key-1", 1, w.number, sealed)
             events.append(share(made, w.statement))
-        return Mock(read=AsyncMock(side_effect=[*events, None]))
+        return ForgedStream(events)
 
     stub(client).Derive = derive
 

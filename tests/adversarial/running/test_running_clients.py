@@ -17,8 +17,8 @@ from keyquorum_custodian.server.calls import description, ledger_copies
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene, without_previous_rules
+from tests.support.bed.lies import rewrite_status_statements
 from tests.support.jobs.ciphers import CUT, LIARS, five
-from tests.support.keys.earlier_quorums import on_wire
 from tests.support.logs.rewriting import restate
 
 __all__ = ["five", "running_cluster", "scene"]
@@ -46,20 +46,22 @@ async def test_an_outdated_statement_no_longer_verifies_an_epoch(five, monkeypat
     await five.run(await five.plan(Kind.ROTATE, "key-2"))
     age = 0
 
-    def edit(request, answer):
-        if isinstance(answer, pb.ClusterStatusResponse):
-            del answer.epochs[:]
-            answer.epochs.extend(told.epochs)
-            answer.keys_digest = "same"
-            next(x for x in answer.custodians if x.health.custodian == CUT).health.circuit = "open"
-        if isinstance(answer, StateResponse) and request.question.status:
-            described, digest, listed = description.Description(node).attachments()
-            own = hashlib.sha256(described).hexdigest()
-            said = replace(state(node, ledger_copies.read_question(request.question)), description=own, epochs=digest)
-            answer.statements[CUT] = replace(said, decided_at=said.decided_at - age).sign(node.identity)
-            answer.contents.update({own: described, digest: listed})
+    def show_earlier_epochs(status):
+        del status.epochs[:]
+        status.epochs.extend(told.epochs)
+        status.keys_digest = "same"
+        next(x for x in status.custodians if x.health.custodian == CUT).health.circuit = "open"
 
-    on_wire(monkeypatch, edit)
+    def add_old_statement(answer):
+        question = next(call.requests[0].question for call in reversed(asked) if call.requests[0].question.status)
+        described, digest, listed = description.Description(node).attachments()
+        own = hashlib.sha256(described).hexdigest()
+        said = replace(state(node, ledger_copies.read_question(question)), description=own, epochs=digest)
+        answer.statements[CUT] = replace(said, decided_at=said.decided_at - age).sign(node.identity)
+        answer.contents.update({own: described, digest: listed})
+
+    five.wire.rewrite("Cluster/Status", show_earlier_epochs)
+    asked = rewrite_status_statements(five, add_old_statement).calls
     async with connect(five) as client:
         first = await client.status()
         assert rows(first) == [(1, "active", True)]

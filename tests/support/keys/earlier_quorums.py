@@ -88,6 +88,19 @@ def caller(client):
     return Mock(client=AsyncMock(return_value=client))
 
 
+class ForgedStream:
+    """The answers of a streaming call that the coordinator has not performed."""
+
+    def __init__(self, events):
+        self._events = iter(events)
+
+    async def read(self):
+        return next(self._events, None)
+
+    def cancel(self):
+        self._events = iter(())
+
+
 def zeros(scene, keys, rule, epoch):
     """Only the liars answer for this epoch, with zeros. Returns the keys that the attacker computes."""
     c, honest, known = scene.committee, keys.Derive, []
@@ -116,7 +129,7 @@ def zeros(scene, keys, rule, epoch):
             )
             events.append(share(made, window.statement))
         known.append(own.result().key)
-        return Mock(read=AsyncMock(side_effect=[*events, None]))
+        return ForgedStream(events)
 
     keys.Derive = derive
     return known

@@ -10,7 +10,6 @@ import os
 import pytest
 
 from keyquorum.data.key_requests import make_request
-from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate, commitment
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
@@ -19,10 +18,8 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import peek_payload, sign, sign_many
 from keyquorum_core.job.data_notice import POSTPONE, REGISTER, DataNotice
-from keyquorum_core.legacy.epoch_lists import KIND
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
 from keyquorum_core.release.protocol import Leaf
@@ -156,21 +153,6 @@ def lose_epoch(committee, key_id, epoch, names):
             active = "UPDATE epochs SET state = 'active', retired_at = NULL WHERE key_id = ? AND epoch = ?"
             if node.keystore.newest_epoch(key_id) == node.keystore.epoch(key_id, epoch - 1):
                 node.keystore.change(active, key_id, epoch - 1)
-
-
-def keep_back_the_list_of(monkeypatch, name):
-    honest = Changes.append
-
-    async def append(self, content, **how):
-        if name_of(content).topic != Topic(KIND, name):
-            await honest(self, content, **how)
-
-    monkeypatch.setattr(Changes, "append", append)
-
-
-def list_of(committee, name):
-    offers = (each for offer in committee.nodes[name].changes.offers for each in offer())
-    return next(each for each in offers if name_of(each).topic.kind == KIND)
 
 
 def call(node, name, request):

@@ -2,6 +2,10 @@
 
 from contextlib import contextmanager
 
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.legacy.epoch_lists import KIND
 from tests.support.custodian import build_committee
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.promises import open_committee
@@ -19,3 +23,18 @@ def open_upgraded_committee(folder, size=3):
         committee.first = committee.roster
         let_ledger_decide(committee)
         yield committee
+
+
+def keep_back_the_list_of(monkeypatch, name):
+    honest = Changes.append
+
+    async def append(self, content, **how):
+        if name_of(content).topic != Topic(KIND, name):
+            await honest(self, content, **how)
+
+    monkeypatch.setattr(Changes, "append", append)
+
+
+def list_of(committee, name):
+    offers = (each for offer in committee.nodes[name].changes.offers for each in offer())
+    return next(each for each in offers if name_of(each).topic.kind == KIND)
