@@ -27,7 +27,6 @@ from tests.support.keys.epochs import (
     ROTATED,
     epochs,
     invented,
-    list_of,
     never_got,
     plant,
 )
