@@ -1,4 +1,4 @@
-"""A roster of release 0.1 can name no ledger."""
+"""The gate under a roster that names no ledger, or whose ledger commits no changes."""
 
 import dataclasses
 from pathlib import Path
@@ -9,7 +9,9 @@ from keyquorum_core.errors import Reason
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
 from tests.support.custodian import build_committee
+from tests.support.legacy.committees import open_older_committee
 from tests.support.scenes.gate import refused, signed
+from tests.support.scenes.slots import logged, slot_request
 
 
 @pytest.mark.slow
@@ -30,3 +32,10 @@ def test_under_a_roster_that_names_no_ledger_nothing_is_released(tmp_path: Path)
         refused(node, request, "ledger", Reason.LEDGER_ORIGIN)
     assert any("no ledger" in warning for warning in node.warnings())
     committee.close()
+
+
+@pytest.mark.slow
+@pytest.mark.quick
+def test_slots_need_a_ledger_that_commits_changes(tmp_path):
+    with open_older_committee(tmp_path, 3) as (committee, _):
+        refused(committee.nodes["ch-1"], logged(committee, slot_request(committee)), "slots", Reason.UNSUPPORTED)

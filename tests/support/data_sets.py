@@ -20,8 +20,8 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request, sign_key_request
 from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.server.calls.data_sets import DataSetCalls
+from keyquorum_custodian.metrics import Metrics
+from keyquorum_custodian.server.calls.services import CustodianService
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
 from tests.support.bed.clock import START, Clock
@@ -30,12 +30,15 @@ from tests.support.custodian import THREE, save_keys
 from tests.support.scenes import gate
 
 
+def service_of(node):
+    """The calls that this custodian's server answers."""
+    return CustodianService(node, Metrics(node.config.id, node.config.jurisdiction))
+
+
 def offers_of(committee, key_id="key-1", epoch=1):
     offers = {}
     for name, node in committee.open_all().items():
-        calls = DataSetCalls()
-        calls._node, calls._work = node, on_the_spot
-        answer = asyncio.run(calls.Endorse(EndorseRequest(key_id=key_id, epoch=epoch), None))
+        answer = asyncio.run(service_of(node).Endorse(EndorseRequest(key_id=key_id, epoch=epoch), None))
         offers[name] = answer.endorsement, list(answer.public_keys)
     return offers
 

@@ -10,12 +10,11 @@ from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from tests.support.agents import describe
-from tests.support.bed.cluster import connect, scene
+from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.ceremonies import refused
 from tests.support.jobs.changed_rules import attempt, granted, impatient, scratch, submit
 from tests.support.keys.earlier_quorums import approved, give_policy, grow, with_bob
 from tests.support.keys.invented_epochs import agents_config
-from tests.support.keys.older_cluster import running_cluster
 
 __all__ = ["impatient", "running_cluster", "scene", "scratch", "with_bob"]
 pytestmark = pytest.mark.slow
@@ -76,7 +75,6 @@ async def test_only_a_living_epoch_of_other_custodians_needs_no_seeds(scene, gro
     later = node.gate._data_epochs
     assert (later.in_use(header(2)).epoch, later.in_use(header(2)).indices) == (2, ())
     refused(Reason.EPOCH, later.in_use, header(2, "job"))
-    refused(Reason.EPOCH, later.in_use, header(1))  # the ledger does not have its certificate
     refused(Reason.EPOCH, later.in_use, header(4))
     member = DataEpochs("is-1", node.epochs, node.restore_state, node.changes, node.sources)
     refused(Reason.EPOCH, member.in_use, header(2))

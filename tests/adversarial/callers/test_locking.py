@@ -15,7 +15,8 @@ from keyquorum_custodian.server.sealed_node import open_sealed
 from keyquorum_custodian.server.serve import serve
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
-from tests.support.custodian import PASSPHRASE, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import PASSPHRASE
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +26,7 @@ NAME = "ch-1"
 @pytest.fixture
 def committee(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "setswitchinterval", lambda seconds: None)
-    with closing(build_committee(tmp_path)) as built:
+    with closing(found_committee(tmp_path)) as built:
         built.close()
         config = built.directory(NAME) / "custodian.toml"
         config.write_text(re.sub(r"shutdown_grace = \d+", "shutdown_grace = 20", config.read_text()))

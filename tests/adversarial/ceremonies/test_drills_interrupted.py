@@ -21,7 +21,6 @@ from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_custodian.keystore.records import cannot_give
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_protos.v1 import drills_pb2 as pb
-from tests.support.direct import ceremonies_of
 from tests.support.keys.drills import scene
 from tests.support.scenes.drilling import CANARY, DrillScene, drill_documents
 
@@ -152,7 +151,7 @@ async def test_only_a_dead_coordinator_s_drill_is_undone_by_another(
     monkeypatch.setattr(engine, "_BEAT", 0.05)
     circumstances, server = scene.drills._with, scene.running.server
     other = Drills(circumstances)
-    ceremonies = ceremonies_of(server.database, server.fanout, spared=server._drilled)
+    ceremonies = Ceremonies(server.database, server.fanout, changes=server.changes, spared=server._drilled)
     for kind in ("slow-custodian", "coordinator-loss"):
         async for event in scene.drills.run(Order(secrets.token_hex(16), kind, CANARY)):
             assert await other.resume() == 0

@@ -108,11 +108,11 @@ def test_abandoned_rotations_block_no_restore(c):
 
 def test_epochs_that_a_drill_has_lost_take_room_too(c, monkeypatch):
     monkeypatch.setattr(make_checks, "MAX_EPOCHS", 8)
-    for _ in range(2):
-        make = Make.rotate(c, "canary", **POLICY).confirm()
-        for node in c.nodes.values():
-            faults_of(node).inject("ab" * 16, "canary", "lost", seconds=1)
-        finish(make)
+    make = Make.rotate(c, "canary", **POLICY).confirm()
+    for node in c.nodes.values():
+        faults_of(node).inject("ab" * 16, "canary", "lost", seconds=1)
+    finish(make)
+    assert c.nodes["ch-1"].keystore.epoch_count() < 4
     refused(Reason.QUOTA, Make.rotate(c, "canary", **POLICY).propose)
 
 

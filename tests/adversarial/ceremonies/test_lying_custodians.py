@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import AsyncMock
 
 import pytest
-from sqlalchemy import delete, func, select
+from sqlalchemy import func, select
 
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum_coordinator.ceremonies import driver, manager, rebuild
@@ -12,7 +12,7 @@ from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.make import Making
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.ledger import contents
-from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow
+from keyquorum_coordinator.storage.database import CeremonyReceiptRow
 from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -20,7 +20,6 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.drills.faults import faults_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestResponse
@@ -31,11 +30,20 @@ from tests.support.bed.cluster import connect, next_roster, printed, running_clu
 from tests.support.client_world import job_folder
 from tests.support.keys.earlier_quorums import grow
 from tests.support.keys.invented_epochs import invent
-from tests.support.keys.lying_custodians import LIAR, NO, describe_more, destroy, four, probe, refuses, until
-from tests.support.keys.older_cluster import older
+from tests.support.keys.lying_custodians import (
+    LIAR,
+    NO,
+    describe_more,
+    destroy,
+    forget_epochs,
+    four,
+    probe,
+    refuses,
+    until,
+)
 from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["four", "older", "running_cluster", "scene"]
+__all__ = ["four", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 FOREVER = Tending.forever
@@ -43,7 +51,7 @@ MY_ADMIN = StateError(Reason.APPROVAL, "my admin must approve")
 
 
 def answers(monkeypatch, stub, who=LIAR, **calls):
-    """Replace one custodian's answers. Each function gets the real call and the request."""
+    """Replace one custodian's answers, also those that are errors. Each function gets the real call and the request."""
     honest = getattr(Link, stub).fget
 
     class Lying:
@@ -61,15 +69,21 @@ def always(answer):
     return AsyncMock(return_value=answer)
 
 
-def describes(monkeypatch, **fields):
-    async def describe(real, _):
-        answer = await real(pb.DescribeRequest())
+def describes(scene, **fields):
+    def describe(answer):
         for name in fields:
             answer.ClearField(name)
         answer.MergeFrom(pb.DescribeResponse(**fields))
-        return answer
 
-    answers(monkeypatch, "stub", Describe=describe)
+    scene.wire.rewrite_requests("Custodian/Describe", lambda request: request.Clear(), at=LIAR)
+    scene.wire.rewrite("Custodian/Describe", describe, at=LIAR)
+
+
+def never_answers(scene, rpc):
+    """Returns an event that is set when the malicious custodian gets this call."""
+    asked = asyncio.Event()
+    scene.wire.rewrite_requests(rpc, lambda _: asked.set() or asyncio.Event().wait(), at=LIAR)
+    return asked
 
 
 async def lose(scene, name):
@@ -87,10 +101,6 @@ async def resume(scene):
     await ceremonies.resume()
     await until(lambda: not ceremonies.running)
     assert not await ceremonies.records(running=True)
-
-
-async def forget_epochs(scene):
-    await scene.running.server.database.write(lambda session: session.execute(delete(KeyRow)))
 
 
 @pytest.fixture(autouse=True)
@@ -116,62 +126,52 @@ async def test_the_real_certificate_is_learned_after_a_forged_one(scene, monkeyp
     assert await scene.running.server.ceremonies.certificate("key-1", 3) == real
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("upgrade", ["before", "after", "never"])
-async def test_an_erased_epoch_is_not_learned(older, monkeypatch, upgrade):
-    if upgrade == "before":
-        await next_roster(older, oldest_release=RELEASE)
-    digest = peek_certificate((await older.generate("gone"))[-1].certificate).digest
-    await destroy(older, "gone", 1)
-    if upgrade == "after":
-        await next_roster(older, oldest_release=RELEASE)
-    await forget_epochs(older)
+async def test_an_erased_epoch_is_not_learned(scene):
+    digest = peek_certificate((await scene.generate("gone"))[-1].certificate).digest
+    await destroy(scene, "gone", 1)
+    await forget_epochs(scene)
     claimed = pb.KeyEpoch(key_id="gone", epoch=1, state="active", certificate_digest=digest)
-    describe_more(monkeypatch, older.committee.nodes[LIAR], [claimed])
-    await probe(older)
-    await older.running.server.tending.look()
-    assert not await older.running.server.ceremonies.keys("gone")
+    describe_more(scene, LIAR, [claimed])
+    await probe(scene)
+    await scene.running.server.tending.look()
+    assert not await scene.running.server.ceremonies.keys("gone")
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("upgraded", [False, True])
-async def test_huge_numbers_stop_neither_status_nor_submit(older, monkeypatch, tmp_path, upgraded):
-    if upgraded:
-        await next_roster(older, oldest_release=RELEASE)
+async def test_huge_numbers_stop_neither_status_nor_submit(scene, tmp_path):
     huge = {each.name: 2**63 for each in pb.DescribeResponse.DESCRIPTOR.fields if each.type == each.TYPE_UINT64}
     keys = [{"key_id": "\0", "epoch": 1}, {"key_id": "key-1", "epoch": 2**63}]
-    describes(monkeypatch, **huge, keys=keys, keys_digest="x", ledger_vouchers=[{"until": 2**63}])
-    await probe(older)
-    link = older.running.server.fanout.links[LIAR]
+    describes(scene, **huge, keys=keys, keys_digest="x", ledger_vouchers=[{"until": 2**63}])
+    await probe(scene)
+    link = scene.running.server.fanout.links[LIAR]
     assert not link.keys
     assert link.described.ledger_vouchers[0].until < 2**38
-    async with connect(older) as client:
+    async with connect(scene) as client:
         assert printed(await client.status())
         await client.submit(job_folder(tmp_path / "job"), key="key-1")
 
 
-async def test_regions_need_a_quorum_and_are_only_a_hint(older, monkeypatch):
-    true = older.running.server.fanout.links[LIAR].described.regions[0]
-    describes(monkeypatch, regions=[true.swapcase(), *(f"0{n}" for n in range(1024))])
-    await probe(older)
-    async with connect(older) as client:
+async def test_regions_need_a_quorum_and_are_only_a_hint(scene, monkeypatch):
+    true = scene.running.server.fanout.links[LIAR].described.regions[0]
+    describes(scene, regions=[true.swapcase(), *(f"0{n}" for n in range(1024))])
+    await probe(scene)
+    async with connect(scene) as client:
         connection = client._session.connection("owner")
         assert await Regions().spell(connection, [true, true.swapcase()]) == (true,)
         monkeypatch.setattr(connection, "unary", AsyncMock(side_effect=NO))
         assert await Regions().spell(connection, [true]) == (true,)
 
 
-async def test_a_returning_custodian_lacks_only_known_epochs(older, monkeypatch):
+async def test_a_returning_custodian_lacks_only_known_epochs(scene, monkeypatch):
     lacking = [{"key_id": "key-1", "epoch": each} for each in (2**63, 1)]
     challenge, vouch = always(ChallengeResponse(nonce=b"n" * 32)), always(VouchResponse(lacking=lacking))
     answers(monkeypatch, "restoration", Challenge=challenge, Vouch=vouch)
-    await older.running.server.tending._vouch(LIAR)
-    assert (await older.epochs())[0].stale == [LIAR]
+    await scene.running.server.tending._vouch(LIAR)
+    assert (await scene.epochs())[0].stale == [LIAR]
 
 
-async def test_a_loop_of_the_server_outlives_any_exception(older, monkeypatch):
+async def test_a_loop_of_the_server_outlives_any_exception(scene, monkeypatch):
     monkeypatch.setattr(loops, "_RESTART_SECONDS", 0)
-    withdrawals, failing = older.running.server.withdrawals, AsyncMock(side_effect=[OverflowError, KeyError, None])
+    withdrawals, failing = scene.running.server.withdrawals, AsyncMock(side_effect=[OverflowError, KeyError, None])
     monkeypatch.setattr(withdrawals, "relay_once", failing)
     withdrawals._waking.set()
     await until(lambda: failing.await_count >= 3)
@@ -179,8 +179,8 @@ async def test_a_loop_of_the_server_outlives_any_exception(older, monkeypatch):
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("error", [NO, MY_ADMIN])
-async def test_a_custodian_that_refuses_to_activate_is_stale(scene, monkeypatch, error):
-    refuses(monkeypatch, "activate", error)
+async def test_a_custodian_that_refuses_to_activate_is_stale(scene, error):
+    refuses(scene, "activate", error)
     assert (await scene.run(await scene.plan(Kind.ROTATE)))[-1].step == "done"
     assert (await scene.epochs())[0].stale == [LIAR]
 
@@ -196,30 +196,29 @@ async def test_a_late_end_after_a_signers_removal_moves_no_state_back(four, monk
     await four.run(await four.plan(Kind.ROTATE))
     if state == "destroyed":
         await destroy(four, "key-1", 2)
-    await next_roster(four, remove=LIAR, oldest_release=RELEASE)
+    await next_roster(four, remove=LIAR)
     await resume(four)
     assert [each.state for each in await four.epochs()] == ["active", state, "retired"]
 
 
 async def test_a_withheld_receipt_takes_no_place_and_ends_with_the_removal(four, monkeypatch):
     monkeypatch.setattr(manager, "_MAX_RUNNING", 1)
-    refuses(monkeypatch, "erase", MY_ADMIN)
-    await refusal(destroy(four, "key-1", 1))
-    asked = asyncio.Event()
-    answers(monkeypatch, "ceremonies", Erase=lambda *_: asked.set() or asyncio.Event().wait())
+    with refuses(four, "erase", MY_ADMIN):
+        await refusal(destroy(four, "key-1", 1))
+    asked = never_answers(four, "Ceremonies/Erase")
     await four.running.server.ceremonies.resume()
     await asked.wait()
     await four.generate("other")
-    await next_roster(four, remove=LIAR, oldest_release=RELEASE)
+    await next_roster(four, remove=LIAR)
     await resume(four)
 
 
-async def test_a_slow_repair_holds_up_no_later_round(four, monkeypatch):
-    tending, asked = four.running.server.tending, asyncio.Event()
+async def test_a_slow_repair_holds_up_no_later_round(four):
+    tending = four.running.server.tending
     await four.generate("zebra", policy=KeyPolicy(canary=True))
     await tending.look()
-    answers(monkeypatch, "ceremonies", Activate=lambda *_: asked.set() or asyncio.Event().wait())
-    describes(monkeypatch, keys=[], keys_digest="")
+    asked = never_answers(four, "Ceremonies/Activate")
+    describes(four, keys=[], keys_digest="")
     await probe(four)
     rounds = asyncio.create_task(FOREVER(tending))
     try:
@@ -239,21 +238,19 @@ async def test_a_repair_is_tried_again_without_the_liars_admin(four, monkeypatch
     repaired = await lose(four, "fr-1")
     monkeypatch.setattr(driver, "_RETRIES", ())
     monkeypatch.setattr(rebuild, "_FIRST_PAUSE", 0.5)
-    refuses(monkeypatch, "propose", MY_ADMIN)
-    with monkeypatch.context() as patch:
-        refuses(patch, step, UnavailableError(Reason.UNAVAILABLE, "it restarts"), who)
+    refuses(four, "propose", MY_ADMIN)
+    with refuses(four, step, UnavailableError(Reason.UNAVAILABLE, "it restarts"), who):
         await four.running.server.tending.look()
         assert not repaired()
     await until(repaired)
 
 
-async def test_receipts_are_stored_without_padding(scene, monkeypatch):
-    async def padded(real, request):
-        answer = await real(request)
+async def test_receipts_are_stored_without_padding(scene):
+    def pad(answer):
         answer.receipt = answer.receipt.ljust(2 << 20)
-        return answer
 
-    answers(monkeypatch, "ceremonies", Restore=padded, Erase=padded)
+    for rpc in ("Ceremonies/Restore", "Ceremonies/Erase"):
+        scene.wire.rewrite(rpc, pad, at=LIAR)
     await lose(scene, LIAR)
     await scene.running.server.tending.look()
     await destroy(scene, "key-1", 1)
@@ -277,10 +274,11 @@ async def test_repeated_offers_count_for_the_quota(scene, monkeypatch):
     assert 0 < changes.append.await_count < 200
 
 
-async def test_endorsements_of_unknown_epochs_are_not_stored(scene, monkeypatch):
+async def test_endorsements_of_unknown_epochs_are_not_stored(scene):
     server = scene.running.server
     await server.sealing_keys.get("key-1", 1)
-    answers(monkeypatch, "stub", Endorse=always(pb.EndorseResponse(endorsement=b"junk")))
+    scene.wire.rewrite_requests("Custodian/Endorse", lambda request: setattr(request, "epoch", 1), at=LIAR)
+    scene.wire.rewrite("Custodian/Endorse", lambda answer: setattr(answer, "endorsement", b"junk"), at=LIAR)
     with pytest.raises(KeyquorumError):
         await server.sealing_keys.get("key-1", 9)
     assert await server.database.read(lambda session: set(session.scalars(select(EndorsementRow.epoch)))) == {1}

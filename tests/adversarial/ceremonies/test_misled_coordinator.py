@@ -12,41 +12,36 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ceremonies.steps import Steps
 from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.drills.faults import faults_of
-from keyquorum_custodian.server.calls import description, services
+from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import save_keys
 from tests.support.keys.lasting_harm import by_one, c
 from tests.support.keys.lying_custodians import describe_more, probe
-from tests.support.keys.older_cluster import older
 
-__all__ = ["c", "older", "running_cluster", "scene"]
+__all__ = ["c", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
-async def test_invented_epochs_stop_no_repair(older, monkeypatch):
+async def test_invented_epochs_stop_no_repair(scene, monkeypatch):
     monkeypatch.setattr(learning, "_DOUBTED_SECONDS", 2)
-    s, c = older, older.committee
-    kind = next(each for each in vars(services).values() if isinstance(each, type) and "GetCertificate" in vars(each))
-    honest, asked = kind.GetCertificate, []
+    s, c = scene, scene.committee
+    asked = []
 
-    async def slow(self, request, context):
-        if self._node.config.id == c.ids[0] and request.key_id == "ghost":
+    async def slow(request):
+        if request.key_id == "ghost":
             asked.append(request.epoch)
             await asyncio.sleep(29)
-        return await honest(self, request, context)
 
-    monkeypatch.setattr(kind, "GetCertificate", slow)
-    await next_roster(s, oldest_release=RELEASE)
+    s.wire.rewrite_requests("Ceremonies/GetCertificate", slow, at=c.ids[0])
     await s.generate("bird", policy=KeyPolicy(canary=True))
     await s.running.server.tending.look()
     faults_of(victim := c.nodes[c.ids[2]]).inject("ab" * 16, "bird", "lost", seconds=1)
-    describe_more(monkeypatch, c.nodes[c.ids[0]], [pb.KeyEpoch(key_id="ghost", epoch=n + 1) for n in range(1000)])
+    describe_more(scene, c.ids[0], [pb.KeyEpoch(key_id="ghost", epoch=n + 1) for n in range(1000)])
     await probe(s)
     async with asyncio.timeout(120):
         await s.running.server.tending.look()
@@ -84,7 +79,7 @@ async def test_a_void_certificate_is_not_learned(scene, monkeypatch):
         rows = liar.keystore.select("SELECT * FROM change_contents")
         found = [v for row in rows for v in row if isinstance(v, bytes) and b"epoch-certificate" in v]
         void = next(v for v in found if peek_certificate(v).plan == plan)
-    describe_more(monkeypatch, liar, [pb.KeyEpoch(key_id="real", epoch=2, state="active")])
+    describe_more(scene, c.ids[0], [pb.KeyEpoch(key_id="real", epoch=2, state="active")])
     own = liar.ceremonies.certificate
     monkeypatch.setattr(liar.ceremonies, "certificate", lambda k, n: void if (k, n) == ("real", 2) else own(k, n))
     await probe(scene)
@@ -102,10 +97,10 @@ async def test_a_real_epoch_is_learned_from_its_only_holder(scene, key):
     assert [(each.epoch, each.state) for each in await scene.epochs(key)] == [(1, "active")]
 
 
-async def test_a_liar_cannot_choose_the_last_number_that_one_operator_may_sign(older, monkeypatch):
-    s, c = older, older.committee
+async def test_a_liar_cannot_choose_the_last_number_that_one_operator_may_sign(scene, monkeypatch):
+    s, c = scene, scene.committee
     c.further_operators.append(save_keys(c.folder, "per", "operator"))
-    await next_roster(s, oldest_release=RELEASE)
+    await next_roster(s)
     await next_roster(s, operator_threshold=2)
     check, confirm = make_checks._check_number, Steps.confirm
 

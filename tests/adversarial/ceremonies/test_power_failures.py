@@ -14,7 +14,7 @@ from keyquorum_custodian.keystore.sealing.token import Token
 from tests.support.ceremonies import Make, derived, refused
 from tests.support.logs.continuations import GRANT, withdrawal
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
-from tests.support.scenes.changes import enter, let_ledger_decide, show
+from tests.support.scenes.changes import enter, show
 from tests.support.scenes.promises import open_committee
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,6 @@ ME = "ch-1"
 @pytest.fixture
 def committee(tmp_path):
     with open_committee(tmp_path, 3) as (committee, _):
-        let_ledger_decide(committee)
         yield committee
 
 

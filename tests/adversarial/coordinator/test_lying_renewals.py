@@ -18,7 +18,7 @@ from keyquorum_runtime.tls import certificates
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.certificates import DAY, CertificateAuthority, self_signed
 from keyquorum_runtime.tls.tls_files import TlsFiles
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 
 NOW = int(time.time())
 AUTHORITY = CertificateAuthority.create("demo", now=NOW - 400 * DAY)
@@ -95,7 +95,7 @@ async def test_a_caller_keeps_its_certificate(tmp_path, lie):
 
 @pytest.fixture
 def committee(tmp_path):
-    built = build_committee(tmp_path)
+    built = found_committee(tmp_path)
     yield built
     built.close()
 

@@ -287,14 +287,15 @@ def test_removing_an_inherited_name_voids_a_withheld_push_of_the_heir(coordinato
 @pytest.mark.parametrize(("hidden", "outcome"), [(False, "in force"), (True, "not known yet")])
 def test_a_plan_proves_that_a_kind_has_no_document(coordinator, monkeypatch, capsys, hidden, outcome):
     """A stale quorum has shown no revocations. Then all custodians answer."""
-    committee, roster = coordinator.committee, Document.peek(coordinator.committee.roster_envelope)
+    committee = coordinator.committee
     if hidden:
         revoke_and_lift(coordinator)
     coordinator.names = committee.ids
     monkeypatch.setattr("keyquorum.admin.inbox.custodians._ask", lambda _, read: asyncio.run(read(coordinator)))
-    inbox = Mock(_complete={roster.digest: roster.kind})
+    founding = {document.slot: document for document in map(Document.peek, committee.founding)}
+    inbox = Mock(_complete={document.digest: document.kind for document in founding.values()})
     inbox.outcomes = partial(Inbox.outcomes, inbox)
-    assert cluster_plan._unchanged(inbox, Mock(in_ledger={}, base={"roster": roster}.get), []).outcome == outcome
+    assert cluster_plan._unchanged(inbox, Mock(in_ledger=founding, base=founding.get), []).outcome == outcome
     assert ("NOT CONFIRMED" in capsys.readouterr().err) is hidden
 
 

@@ -1,18 +1,16 @@
 """A coordinator shows an operator an old board, or renews a certificate with a useless one."""
 
 import time
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_core.errors import RefusedError
-from keyquorum_core.joining.documents import MEMBERS, Document
+from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
 from keyquorum_runtime.tls.tls_files import TlsFiles
-from tests.support.boards.founded import OPERATORS, agree, founded, key_of, owners_at, scene, stated_by
+from tests.support.boards.founded import OPERATORS, founded, key_of, owners_at, scene, stated_by
 
 __all__ = ["founded", "scene"]
 pytestmark = pytest.mark.slow
@@ -53,44 +51,6 @@ def test_an_admission_does_not_build_on_a_proposal_that_the_ledger_has_passed(sc
     assert "mallory" not in owners_at(scene)
     with scene.custodian("ch-1") as node:
         assert node.owners.identity("alice") == new.person[1]
-
-
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
-@pytest.mark.parametrize("upgrade", [False, True])
-def test_a_list_without_predecessor_needs_the_words_of_unseen_owners(scene, upgrade):
-    scene.inbox("quinn").items()
-    before = list(scene.board.truth.values())
-    agree(scene, owners=["alice", "bob", "mallory"], classifications=BOTH, oldest_release="0.1")
-    scene.deliver("ch-1")
-    with scene.custodian("ch-1") as node:
-        assert node.owners.identity("bob") == scene.request("bob").person[1]
-    last, shown = scene.board.register.accepted[MEMBERS], []
-    if upgrade:
-        roster, *_ = scene.plan(
-            operators=scene.words(*OPERATORS),
-            owners=scene.words("alice", "bob", "mallory"),
-            classifications=BOTH,
-            oldest_release="0.3",
-        )
-        scene.inbox("olga").propose(roster)
-        scene.inbox("per").sign(roster.digest)
-        shown = [scene.board.register.chain[-1].envelope]
-    scene.join("owner", "bob", folder="twin")
-    twin = scene.request("twin")
-    made = replace(
-        last.content,
-        version=3,
-        body={**last.body, "owner bob": twin.digest},
-        cluster_id=scene.board.register.roster.cluster_id,
-    )
-    assert bool(made.cluster_id) == upgrade
-    envelope = sign_bulletin(made, [key_of(scene, "per")])
-    scene.board.lie = lambda _: [*before, *shown, envelope]
-    quinn = scene.inbox("quinn")
-    assert quinn.item(made.digest).words_of == ("owner bob",)
-    with pytest.raises(RefusedError):
-        quinn.sign(made.digest)
 
 
 async def test_a_certificate_that_is_not_valid_yet_replaces_none(tmp_path):

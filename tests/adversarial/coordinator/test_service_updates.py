@@ -17,18 +17,16 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
-from keyquorum_core.operators.roster import RELEASE
-from tests.support.bed.cluster import connect, fails, next_roster, running_cluster
+from tests.support.bed.cluster import connect, fails, running_cluster
 from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.epochs import committee, five
 from tests.support.keys.held_requests import delay
-from tests.support.keys.older_cluster import older
 from tests.support.logs.revocations import Coordinator, revoke
 from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import approve, continue_log, knowing_decided, vouch, withhold_decisions
 
-__all__ = ["committee", "five", "folder", "older", "owners", "running_cluster"]
+__all__ = ["committee", "five", "folder", "owners", "running_cluster"]
 pytestmark = pytest.mark.slow
 
 
@@ -91,19 +89,6 @@ async def test_no_update_follows_a_version_that_is_in_no_list(owners, folder, mo
         await client.service_revoke((await client.service_create(folder, **TERMS)).id)
         show_only(monkeypatch, bytes(32))
         await fails(Reason.NOT_FOUND, client.service_update(folder, **TERMS))
-
-
-async def test_a_service_from_before_the_upgrade_is_replaced_as_the_error_says(older, folder):
-    async with connect(older) as client:
-        await client.service_create(folder, **TERMS)
-        first = await client.service_update(folder)
-    await next_roster(older, oldest_release=RELEASE)
-    async with connect(older) as client:
-        assert "service create" in (await fails(Reason.NOT_FOUND, client.service_update(folder))).next_step
-        await client.service_create(folder, **TERMS)
-        await client.service_update(folder)
-    mark = ended(older.committee.owner.identity.public, revocation_id(bytes.fromhex(first.manifest_sha256)))
-    assert all(node.changes.newest(mark) for node in older.committee.nodes.values())
 
 
 @pytest.mark.sampled(1)

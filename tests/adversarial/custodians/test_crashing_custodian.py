@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import grpc.aio
@@ -18,7 +19,6 @@ from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import UnavailableError
-from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.ceremonies.make import Shared
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.enrolment import initialise
@@ -26,11 +26,14 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from tests.support import forked
+from tests.support.bed.committee import found_committee
+from tests.support.bed.operator_changes import operators_change
+from tests.support.bed.remote import show_ledger
 from tests.support.ceremonies import addressed
-from tests.support.custodian import PASSPHRASE, Committee, build_committee
+from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.faults.mortal import KILLED, ROOT, MortalCustodian, dying_command
 from tests.support.scenes.releases_made import release_count
-from tests.support.vendor import bulletin, inventory_json
+from tests.support.vendor import inventory_json
 
 pytestmark = pytest.mark.slow
 
@@ -66,10 +69,9 @@ def test_init_killed_at_any_write_is_made_whole_by_running_it_again(tmp_path: Pa
 
 @pytest.fixture
 def committee(tmp_path: Path) -> Iterator[Committee]:
-    built = build_committee(tmp_path)
-    for name in built.ids:
-        if name != ME:
-            built.open(name)
+    built = found_committee(tmp_path)
+    built.open_all()
+    built.nodes.pop(ME).close()
     yield built
     built.close()
 
@@ -78,6 +80,7 @@ class Driver:
     """An honest coordinator's view of one ceremony: what it would send in each step, and the others' answers."""
 
     def __init__(self, committee: Committee, key_id: str) -> None:
+        self.committee = committee
         self.nodes = dict(committee.nodes)
         self.plan = committee.plan(key_id)
         self.envelope = committee.sign_plan(self.plan)
@@ -121,6 +124,8 @@ class Driver:
         self.certificate = merge([answer.certificate, *signed])
 
     async def _activate(self, custodian: MortalCustodian) -> None:
+        self.committee.commit(self.certificate)
+        await custodian.call(partial(show_ledger, self.committee))
         request = pb.ActivateRequest(ceremony_id=self.id, certificate=self.certificate)
         await custodian.call(lambda channel: rpc.CeremoniesStub(channel).Activate(request, timeout=10))
         for node in self.nodes.values():
@@ -186,7 +191,7 @@ async def test_a_custodian_killed_between_recording_and_answering_answers_the_ne
 
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize(
-    ("number", "when", "kept"), [(2, "record", 0), (4, "record", 0), (2, "before", 0), (2, "after", 4)]
+    ("number", "when", "kept"), [(2, "record", 0), (4, "record", 0), (1, "before", 0), (1, "after", 4)]
 )
 async def test_a_custodian_killed_while_it_keeps_a_group_answered_none_of_it(
     committee: Committee, number: int, when: str, kept: int
@@ -198,9 +203,11 @@ async def test_a_custodian_killed_while_it_keeps_a_group_answered_none_of_it(
     committee.generate()
     committee.nodes.pop(ME).close()
     custodian = MortalCustodian(committee, ME)
-    await custodian.start(number, when)  # the first commit is the checkpoint's
+    await custodian.start(number, when, "release")
     requests = [committee.owner_request() for _ in range(4)]
-    requests = [dataclasses.replace(each, inclusion=committee.ledger.inclusion(i)) for i, each in enumerate(requests)]
+    requests = [
+        dataclasses.replace(each, inclusion=committee.ledger.inclusion(each.inclusion.index)) for each in requests
+    ]
     messages = [committee.message(ME, each, str(number)) for number, each in enumerate(requests)]
     heard: list[pb.ReleaseAnswer] = []
 
@@ -236,9 +243,9 @@ async def test_a_custodian_killed_while_it_accepts_a_bulletin_has_the_old_one_or
     back, the new document is in force in both cases.
     """
     custodian = MortalCustodian(committee, ME)
-    await custodian.start(2, when)  # the first commit keeps the time
+    await custodian.start(1, when, "prove")
     path = committee.directory(ME) / "bulletins" / "inventory.json"
-    envelope = sign_bulletin(bulletin("inventory", inventory_json(), 2), [committee.operator.identity])
+    envelope = operators_change(committee, "inventory", inventory_json())
     path.with_suffix(".partial").write_bytes(envelope)
     path.with_suffix(".partial").replace(path)
     await asyncio.to_thread(custodian.wait_for_death)

@@ -24,13 +24,17 @@ from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.trust.owners import load_operators
-from tests.support.custodian import PASSPHRASE, Committee, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.scenes.restoring import KEY, back_up
 
 pytestmark = pytest.mark.slow
 
 NOW = 1_800_000_000
 ME = "ch-1"
+FOLLOWS = {"seeds": "epoch", "content": "change"}
+"""A record of these kinds comes directly after the one to which it belongs."""
+
 MADE_UP = [
     Record("tpm", {"ak": "ab" * 32}, b"{}"),
     Record("evidence", {"sha256": hashlib.sha256(b"evidence").hexdigest()}, b"evidence"),
@@ -47,6 +51,7 @@ MADE_UP = [
 PASSES = {
     "file": {"name", "data"},  # refused on restore, or when it is read
     "checkpoint": {"accepted_at"},
+    "change": {"decided"},  # the custodian learns again that it is committed
     "bulletin": {"accepted_at"},
     "epoch": {"activated_at"},
     "ceremony": {"signers", "updated_at"},
@@ -65,7 +70,7 @@ Only a dishonest backup has them empty.
 
 @pytest.fixture(scope="module")
 def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
-    made = build_committee(tmp_path_factory.mktemp("dishonest"), clock=lambda: NOW)
+    made = found_committee(tmp_path_factory.mktemp("dishonest"), clock=lambda: NOW)
     made.open_all()
     made.generate()
     made.open(ME).gate.release(made.owner_request())
@@ -85,7 +90,7 @@ def signed(committee: Committee, records: Iterable[Record], statement: BackupSta
     """Return a backup of these records, signed like the custodian's own machine would sign it."""
     sink = io.BytesIO()
     writer = BackupWriter(sink, [KEY.public], cluster=statement.cluster, custodian=ME)
-    for record in sorted(records, key=lambda each: list(SHAPES).index(each.kind.replace("seeds", "epoch"))):
+    for record in sorted(records, key=lambda each: list(SHAPES).index(FOLLOWS.get(each.kind, each.kind))):
         writer.add(record)
     digest, size = writer.close_body()
     said = replace(
@@ -152,7 +157,7 @@ def test_what_is_left_out_is_missed_where_others_speak_of_it(committee: Committe
         for record in records
         if not verified(committee, signed(committee, [each for each in records if each is not record], statement))
     }
-    assert missed == {"roster", "roster-file", "checkpoint", "epoch", "seeds"}
+    assert missed == {"roster", "roster-file", "checkpoint", "epoch", "seeds", "change", "content"}
 
 
 def test_an_emptied_member_is_refused_where_it_means_something(committee: Committee, honest: Honest) -> None:

@@ -8,10 +8,9 @@ import pytest
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.bed.clock import Clock
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import refused
-from tests.support.custodian import build_committee
 from tests.support.scenes import gate
-from tests.support.scenes.changes import let_ledger_decide
 
 pytestmark = pytest.mark.slow
 
@@ -21,11 +20,10 @@ def busy():
 
 
 def test_a_revocation_counts_for_the_first_request_after_a_listener_has_failed(tmp_path):
-    committee = build_committee(tmp_path, clock=Clock())
+    committee = found_committee(tmp_path, clock=Clock())
     try:
         committee.open_all()
         committee.generate()
-        let_ledger_decide(committee)
         node, log, now = committee.nodes["ch-1"], committee.ledger, int(committee.clock())
         entry = {"target": "owner", "subject": committee.owner.identity.public.fingerprint, "reason": "test", "at": 1}
         body = {"revoked": [entry], "lifted": []}

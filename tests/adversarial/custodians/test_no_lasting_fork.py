@@ -6,7 +6,6 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server import launch
 from keyquorum_custodian.transitions import rosters
 from tests.support.ceremonies import refused
@@ -14,11 +13,8 @@ from tests.support.custodian import new_roster
 from tests.support.ledger import MemoryLog
 from tests.support.logs.continuations import last
 from tests.support.logs.roster_decisions import (
-    CORRUPT,
-    DECEIVED,
     five,
     later,
-    older_five,
     three,
     with_new_operator,
     withdrawal,
@@ -27,7 +23,6 @@ from tests.support.logs.roster_decisions import (
 from tests.support.logs.witnesses import reopen, with_witness
 from tests.support.scenes.changes import ask
 from tests.support.scenes.transitions import (
-    add_witness,
     approve,
     continue_log,
     knowing_decided,
@@ -36,7 +31,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-__all__ = ["five", "older_five", "three"]
+__all__ = ["five", "three"]
 pytestmark = pytest.mark.slow
 
 
@@ -65,26 +60,6 @@ def test_a_continuation_that_the_old_log_has_decided_ends_that_log_and_needs_all
     assert not serving(three, ["ch-1", "no-1"])
     vouch(three, ["ch-1"], ["is-1", "no-1", "w1"], new)
     assert serving(three, ["ch-1"])
-
-
-def test_a_first_roster_with_a_witness_cannot_be_skipped(older_five):
-    """Two honest custodians never see it decided, and get the next one, which has no witness."""
-    committee = older_five
-    committee.open_all()
-    next_roster(committee, oldest_release=RELEASE, witnesses=(add_witness(committee),))
-    for name in DECEIVED:
-        vouch(committee, [name])
-    vouch(committee, ["no-1"], (*DECEIVED, *CORRUPT, "w1"))
-    first, hidden = committee.roster_envelope, committee.ledger.fork(committee.ledger.size)
-    committee.close()
-    new_roster(committee)
-    committee.ledger.enter(committee.roster_envelope)
-    withhold(committee, ["no-1"], first)
-    reopen(committee)
-    later(committee, hidden, committee.ledger)
-    vouch(committee, ["no-1"], (*CORRUPT, "w1"), hidden)
-    vouch(committee, DECEIVED, CORRUPT)
-    assert serving(committee, (*DECEIVED, "no-1")) == {"no-1"}
 
 
 def test_a_continuation_needs_approvals_for_a_custodian_of_a_roster_that_only_it_saw_decided(three):

@@ -16,9 +16,9 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import custodian_pb2, restoration_pb2
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import refused
-from tests.support.custodian import build_committee
-from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.restoring import approve, wreck_and_restore
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory):
-    made = build_committee(tmp_path_factory.mktemp("liar"))
+    made = found_committee(tmp_path_factory.mktemp("liar"))
     made.open_all()
     made.generate()
     made.close()
@@ -147,7 +147,7 @@ async def test_the_right_payload_with_false_signatures_is_not_used_for_a_repair(
 
 
 async def test_a_custodian_that_connects_is_asked_to_cosign_without_a_new_leaf(tmp_path):
-    async with open_scene(build_committee(tmp_path / "custodians"), tmp_path / "coordinator") as scene:
+    async with with_coordinator(found_committee(tmp_path / "custodians"), tmp_path / "coordinator") as scene:
         witnesses = scene.running.server.witnesses
         witnesses._interval = 3600
 

@@ -11,12 +11,12 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.operators.roster import EnrolmentCard, make_card
 from keyquorum_runtime.tls.certificates import self_signed
+from tests.support.bed.committee import found_committee
 from tests.support.boards.cards import Offering
-from tests.support.custodian import build_committee
 
 
 async def test_only_a_later_certificate_is_offered_or_accepted(tmp_path):
-    roster, identity = build_committee(tmp_path).roster, Identity.generate()
+    roster, identity = found_committee(tmp_path).roster, Identity.generate()
     entry = replace(roster.custodians[0], identity=identity.public)
     roster = replace(roster, custodians=(entry, *roster.custodians[1:]))
 

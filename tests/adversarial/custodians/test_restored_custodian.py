@@ -22,15 +22,16 @@ from keyquorum_core.backup.testimony import (
 )
 from keyquorum_core.backup.testimony import Testimony as Said
 from keyquorum_core.crypto.signing import Identity, peek_payload
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.node import Node, open_node
 from keyquorum_custodian.offload import at_once
-from tests.support.ceremonies import Destroy, Make, derived
-from tests.support.custodian import PASSPHRASE, Committee, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.bed.operator_changes import operators_change
+from tests.support.ceremonies import Make, derived
+from tests.support.custodian import PASSPHRASE, Committee
+from tests.support.scenes import transitions
 from tests.support.scenes.restoring import all_say, approve, back_up, wreck_and_restore
-from tests.support.vendor import bulletin
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +42,7 @@ ME = "ch-1"
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> Committee:
-    made = build_committee(tmp_path_factory.mktemp("restored"), FIVE, {"at_least": 3}, clock=lambda: NOW)
+    made = found_committee(tmp_path_factory.mktemp("restored"), FIVE, {"at_least": 3}, clock=lambda: NOW)
     made.open_all()
     made.generate()
     made.open(ME).gate.release(made.owner_request())
@@ -71,19 +72,18 @@ def brought_back(committee: Committee, backup: bytes = b"", rosters: Mapping[int
     wreck_and_restore(committee, ME, backup)
     for version, envelope in rosters.items():
         (committee.directory(ME) / "rosters" / f"{version}.json").write_bytes(envelope)
-    for name in committee.ids:
-        committee.open(name)
-    node = committee.nodes[ME]
-    approve(node)
+        committee.ledger.enter(envelope)
+    committee.ledger.enter(committee.roster_envelope)
+    node = committee.open_all()[ME]
+    transitions.approve(node, "restore")
     return node
 
 
 def test_it_does_nothing_until_approved_and_vouched_for_and_everything_then(committee: Committee) -> None:
     before = derived(committee, 1)
     wreck_and_restore(committee, ME)
-    node = committee.open(ME)
-    for name in committee.ids:
-        committee.open(name)
+    committee.ledger.enter(committee.roster_envelope)
+    node = committee.open_all()[ME]
     request = committee.owner_request()
     refused(lambda: node.gate.release(request), Reason.RESTORED)
     update = committee.ledger.update(node.witness.size)
@@ -236,12 +236,9 @@ def test_an_old_checkpoint_does_not_bring_it_forward_and_a_fork_is_an_alarm(comm
 # -- what has happened since -------------------------------------------------------------------------------------------
 
 
-def test_newer_documents_are_named_and_brought(committee: Committee) -> None:
+def test_newer_documents_are_named_and_count_only_from_the_ledger(committee: Committee) -> None:
     node = brought_back(committee)
-    newer = sign_bulletin(
-        bulletin(REVOCATIONS.name, {"lifted": [], "revoked": []}, cluster=committee.cluster),
-        [committee.operator.identity],
-    )
+    newer = operators_change(committee, REVOCATIONS.name, {"lifted": [], "revoked": []})
     at_once(committee.nodes["fr-1"].withdrawn.accept(newer))
     nonce, _ = node.restoration.challenge()
     said = all_say(committee, ME, nonce)
@@ -249,7 +246,9 @@ def test_newer_documents_are_named_and_brought(committee: Committee) -> None:
     assert error.details == {"peer": "fr-1", "subject": "revocations"}
     _, handed = committee.nodes["fr-1"].restoration.testify(ME, nonce, {})
     assert newer in handed
-    node.restoration.vouch(nonce, said, [b"junk", *handed])
+    refused(lambda: node.restoration.vouch(nonce, said, handed), Reason.RESTORED, "newer revocations")
+    committee.commit(newer)
+    node.restoration.vouch(nonce, all_say(committee, ME, nonce), [b"junk", *handed])
     assert node.bulletins.accepted(REVOCATIONS) is not None
 
 
@@ -258,7 +257,6 @@ def test_an_epoch_retired_since_is_retired_and_one_made_since_is_lacking(committ
     committee.open_all()
     Make.rotate(committee, "key-1").activate()
     node = brought_back(committee, backup)
-    assert node.epochs.active("key-1", 1).state == "active"
     nonce, _ = node.restoration.challenge()
     proof = node.restoration.vouch(nonce, all_say(committee, ME, nonce))
     assert proof.lacking == (("key-1", 2),)
@@ -266,51 +264,6 @@ def test_an_epoch_retired_since_is_retired_and_one_made_since_is_lacking(committ
     row = node.keystore.epoch("key-1", 1)
     assert row is not None
     assert (row.state, row.retired_at) == ("retired", committee.nodes["de-1"].epochs.active("key-1", 1).retired_at)
-
-
-def test_an_epoch_destroyed_since_is_withheld_for_good_until_it_is_destroyed_here_too(committee: Committee) -> None:
-    backup = back_up(committee, ME)
-    committee.open_all()
-    Destroy(committee, "key-1", 1).approve().erase()
-    node = brought_back(committee, backup)
-    nonce, _ = node.restoration.challenge()
-    proof = node.restoration.vouch(nonce, all_say(committee, ME, nonce))
-    assert set(proof.withhold) == {("key-1", 1)}
-    committee.ledger.bring(node.witness)
-    refused(lambda: node.gate.release(committee.owner_request()), Reason.KEY_STATE, "withheld")
-    committee.close()
-    node = committee.open(ME)
-    assert node.epochs.all() == ()
-    refused(lambda: node.gate.release(committee.owner_request()), Reason.KEY_STATE, "withheld")
-    assert node.restoration.known().epochs["key-1", 1].state == "destroyed"
-    assert any("WITHHELD" in warning for warning in node.warnings())
-    Destroy(committee, "key-1", 1).approve().erase()
-    row = node.keystore.epoch("key-1", 1)
-    assert row is not None
-    assert row.state == "destroyed"
-    assert node.keystore.seeds(row) == {}
-    assert not any("WITHHELD" in warning for warning in node.warnings())
-
-
-def test_a_withheld_epoch_whose_destruction_fails_is_still_withheld(
-    committee: Committee, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    backup = back_up(committee, ME)
-    committee.open_all()
-    Destroy(committee, "key-1", 1).approve().erase()
-    node = brought_back(committee, backup)
-    nonce, _ = node.restoration.challenge()
-    node.restoration.vouch(nonce, all_say(committee, ME, nonce))
-    again = Destroy(committee, "key-1", 1).approve().propose()
-
-    def full(*arguments: object) -> None:
-        raise UnavailableError(Reason.STORAGE, "the disk is full")
-
-    with monkeypatch.context() as disk:
-        disk.setattr(type(node.keystore), "end_epoch", full)
-        refused(lambda: again.erase_one(ME), Reason.STORAGE)
-    assert node.epochs.all() == ()
-    again.erase_one(ME)
 
 
 def test_an_epoch_is_withheld_though_the_mark_names_nobody(committee: Committee) -> None:

@@ -1,4 +1,4 @@
-"""Kills a restored custodian at every write on its way back into service. It then refuses, or serves correctly."""
+"""Kills a restored custodian at the write that brings it back into service. It then refuses, or serves correctly."""
 
 from __future__ import annotations
 
@@ -10,17 +10,14 @@ import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.offload import at_once
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy, Make
-from tests.support.custodian import Committee, build_committee
+from tests.support.custodian import Committee
 from tests.support.faults.mortal import MortalCustodian
 from tests.support.scenes.restoring import approve, back_up, wreck_and_restore
-from tests.support.vendor import bulletin
 
 pytestmark = pytest.mark.slow
 
@@ -31,23 +28,18 @@ ME = "ch-1"
 def committee(tmp_path: Path) -> Iterator[Committee]:
     """A committee with one restored and approved custodian.
 
-    Since its backup, one epoch was retired, one was destroyed, and the operators revoked something.
+    Since its backup, one epoch was retired and one was destroyed.
     """
-    built = build_committee(tmp_path)
+    built = found_committee(tmp_path)
     built.open_all()
     built.generate("key-1")
     built.generate("key-2")
     backup = back_up(built, ME)
     Make.rotate(built, "key-1").activate()
     Destroy(built, "key-2", 1).approve().erase()
-    newer = sign_bulletin(
-        bulletin(REVOCATIONS.name, {"lifted": [], "revoked": []}, cluster=built.cluster), [built.operator.identity]
-    )
     wreck_and_restore(built, ME, backup)
-    for name in built.ids:
-        node = built.open(name)
-        if name != ME:
-            at_once(node.withdrawn.accept(newer))
+    built.ledger.enter(built.roster_envelope)
+    built.open_all()
     approve(built.nodes[ME])
     built.nodes.pop(ME).close()
     yield built
@@ -72,17 +64,17 @@ async def vouch(committee: Committee, custodian: MortalCustodian) -> pb.VouchRes
     return await custodian.call(through)
 
 
-def look(committee: Committee, *, proved: bool, document: bool) -> None:
+def look(committee: Committee, *, proved: bool) -> None:
     """Check the state on disk, and that no release contradicts it."""
     node = committee.open(ME)
     assert node.restore_state.restored is not proved
-    assert (node.keystore.bulletin(REVOCATIONS.name) is not None) is document
     assert released(committee, node, "key-2") is (Reason.KEY_STATE if proved else Reason.RESTORED)
     assert released(committee, node, "key-1") is (None if proved else Reason.RESTORED)
-    states = {(row.key_id, row.state, row.retired_at is not None) for row in node.keystore.epochs()}
-    assert states == {("key-1", "retired" if proved else "active", proved), ("key-2", "active", False)}
-    assert set(node.restore_state.withheld) == ({("key-2", 1)} if proved else set())
     if proved:
+        assert {(row.key_id, row.state) for row in node.keystore.epochs()} == {
+            ("key-1", "retired"),
+            ("key-2", "destroyed"),
+        }
         with pytest.raises(StateError, match="does not need the recovery statement"):
             node.restoration.challenge()
     committee.nodes.pop(ME).close()
@@ -98,17 +90,11 @@ def released(committee: Committee, node: Node, key_id: str) -> Reason | None:
     return None
 
 
-async def test_a_death_before_or_after_any_of_these_writes(committee: Committee) -> None:
-    """The first write accepts a document. The second ends the restored state, atomically."""
+async def test_a_death_before_or_after_the_end_of_the_restored_state(committee: Committee) -> None:
     custodian = MortalCustodian(committee, ME)
-    for number, when, proved, document in (
-        (1, "before", False, False),
-        (1, "after", False, True),
-        (1, "before", False, True),  # the document is there: this is the other write
-        (1, "after", True, True),
-    ):
-        await custodian.start(number, when, "prove")
+    for when in ("before", "after"):
+        await custodian.start(1, when, "prove")
         with pytest.raises(UnavailableError):
             await vouch(committee, custodian)
         custodian.wait_for_death()
-        look(committee, proved=proved, document=document)
+        look(committee, proved=when == "after")

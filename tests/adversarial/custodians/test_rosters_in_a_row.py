@@ -9,19 +9,19 @@ from keyquorum_core.changes.rules import next_history
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.server import serve
 from keyquorum_custodian.trust.roster_files import read_next
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import refused
-from tests.support.custodian import build_committee, new_roster
+from tests.support.custodian import new_roster
 from tests.support.logs.continuations import last
 from tests.support.logs.roster_decisions import (
     CORRUPT,
     DECEIVED,
     five,
     later,
-    older_five,
     three,
     withdrawal,
     withhold,
@@ -29,7 +29,6 @@ from tests.support.logs.roster_decisions import (
 from tests.support.logs.witnesses import reopen, with_witness
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.transitions import (
     Clock,
     add_witness,
@@ -43,7 +42,7 @@ from tests.support.scenes.transitions import (
     vouch,
 )
 
-__all__ = ["five", "older_five", "three"]
+__all__ = ["five", "three"]
 pytestmark = pytest.mark.slow
 
 
@@ -154,23 +153,6 @@ def test_only_a_quorum_of_its_own_roster_confirms_this_history_to_a_newcomer(fiv
         five.ledger.enter(Decided(history, keys[name].public.fingerprint).sign(keys[name], five.roster, five.clock.now))
     vouch(five)
     assert not serving(five, DECEIVED)
-
-
-def test_a_newcomer_waits_for_a_quorums_word_about_the_voters_before_an_upgrade(older_five):
-    """The first roster with an oldest release could have replaced custodians that go on under the one before."""
-    committee = older_five
-    committee.open_all()
-    next_roster(committee, oldest_release=RELEASE, add=("se-1", "SE"))
-    vouch(committee)
-    assert serving(committee) == set(committee.ids) - {"se-1"}
-    assert "since the upgrade" in asked(committee.nodes["se-1"], "lost-custodian")[0].difference[0]
-    enter_offers(committee, *CORRUPT)
-    vouch(committee)
-    assert not serving(committee, ["se-1"])
-    enter_offers(committee, "no-1")
-    vouch(committee)
-    assert serving(committee, ["se-1"])
-    assert not asked(committee.nodes["se-1"], "lost-custodian")
 
 
 @pytest.mark.quick
@@ -310,9 +292,9 @@ def test_a_reload_with_too_high_a_threshold_is_refused(three):
 
 def test_a_restored_custodian_is_not_asked_about_its_own_predecessor(tmp_path):
     """Under "2 of 2", the old one and a corrupt one could decide."""
-    committee = build_committee(tmp_path, (("ch-1", "CH"), ("is-1", "IS")), {"at_least": 2}, clock=Clock())
+    committee = found_committee(tmp_path, (("ch-1", "CH"), ("is-1", "IS")), {"at_least": 2}, clock=Clock())
     try:
-        let_ledger_decide(committee)
+        committee.open_all()
         restoring.wreck_and_restore(committee, "ch-1")
         committee.ledger.enter(committee.roster_envelope)
         reopen(committee)

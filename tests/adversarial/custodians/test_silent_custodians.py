@@ -17,9 +17,11 @@ from keyquorum_coordinator.ceremonies import driver
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason, StateError, UnavailableError
+from tests.support.bed.ceremonies import ceremony_engine
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make, Rebuild
-from tests.support.custodian import THREE, Committee, build_committee
-from tests.support.direct import DirectFanout, DirectLink, MortalDatabase, ceremonies_of, end_of, open_database
+from tests.support.custodian import THREE, Committee
+from tests.support.direct import DirectFanout, DirectLink, MortalDatabase, end_of, open_database
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +30,7 @@ SILENT = "no-1"
 
 @pytest.fixture
 def committee(tmp_path: Path) -> Iterator[Committee]:
-    built = build_committee(tmp_path / "committee", (*THREE, ("se-1", "SE")), {"at_least": 2})
+    built = found_committee(tmp_path / "committee", (*THREE, ("se-1", "SE")), {"at_least": 2})
     built.open_all()
     built.generate(policy=KeyPolicy(absent_at_most=1))
     yield built
@@ -74,7 +76,7 @@ async def test_a_rotation_goes_on_without_the_one_that_says_nothing(
     committee: Committee, database: MortalDatabase, step: str
 ) -> None:
     link, over, ends = links(step)
-    ceremonies = ceremonies_of(database, DirectFanout(committee, link))  # type: ignore[arg-type]
+    ceremonies = ceremony_engine(committee, database, DirectFanout(committee, link))
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert end.step == "done"
     assert SILENT in end.note
@@ -88,12 +90,12 @@ async def test_a_rotation_goes_on_without_the_one_that_says_nothing(
 async def test_a_repair_goes_on_without_a_co_holder_that_nobody_needs(
     tmp_path: Path, database: MortalDatabase, step: str
 ) -> None:
-    four = build_committee(tmp_path / "four", (*THREE, ("de-1", "DE")), {"at_least": 2})
+    four = found_committee(tmp_path / "four", (*THREE, ("de-1", "DE")), {"at_least": 2})
     four.open_all()
     four.generate(policy=KeyPolicy(absent_at_most=1))
     Make.rotate(four, "key-1", present=[name for name in four.ids if name != "is-1"]).activate()
     link, over, ends = links(step)
-    ceremonies = ceremonies_of(database, DirectFanout(four, link))  # type: ignore[arg-type]
+    ceremonies = ceremony_engine(four, database, DirectFanout(four, link))
     end = await end_of(ceremonies, Rebuild(four, "key-1", 2, "is-1").envelope)
     assert (end.step, ends) == ("done", ["given up"])
     assert not over.is_set()
@@ -115,7 +117,7 @@ async def test_whoever_waits_for_its_operator_is_not_silent(committee: Committee
                     raise StateError(Reason.APPROVAL, "it waits for this custodian's admin")
             return await super().call(method, request)
 
-    ceremonies = ceremonies_of(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
+    ceremonies = ceremony_engine(committee, database, DirectFanout(committee, Link))
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert end.note == ""
     assert asked == {"is-1": 4, SILENT: 4}
@@ -145,7 +147,7 @@ async def test_who_is_restarted_while_its_operator_is_asked_is_waited_for(
                     raise UnavailableError(Reason.UNAVAILABLE, "it is being restarted")
             return await super().call(method, request)
 
-    ceremonies = ceremonies_of(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
+    ceremonies = ceremony_engine(committee, database, DirectFanout(committee, Link))
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert (end.step, end.note, asked) == ("done", "", 6)
     assert stale(database) == []
@@ -168,7 +170,7 @@ async def test_who_puts_it_before_its_operator_while_the_others_are_done_is_not_
                     raise StateError(Reason.APPROVAL, "it waits for this custodian's admin")
             return await super().call(method, request)
 
-    ceremonies = ceremonies_of(database, DirectFanout(committee, Link))  # type: ignore[arg-type]
+    ceremonies = ceremony_engine(committee, database, DirectFanout(committee, Link))
     end = await end_of(ceremonies, Make.rotate(committee, "key-1").envelope)
     assert (end.step, end.note, asked) == ("done", "", 3)
     assert stale(database) == []
@@ -177,7 +179,7 @@ async def test_who_puts_it_before_its_operator_while_the_others_are_done_is_not_
 
 async def test_a_key_is_not_generated_without_anybody(committee: Committee, database: MortalDatabase) -> None:
     link, over, ends = links("Propose")
-    ceremonies = ceremonies_of(database, DirectFanout(committee, link))  # type: ignore[arg-type]
+    ceremonies = ceremony_engine(committee, database, DirectFanout(committee, link))
     events: list[Any] = []
     others = asyncio.Event()
 

@@ -21,11 +21,11 @@ from keyquorum_core.release.slots import new_slots, require_room, split
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support import policies
 from tests.support.bed.clock import Clock
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
 from tests.support.ceremonies import refused as stopped
-from tests.support.custodian import build_committee
 from tests.support.jobs.releases import oldest
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import enter, owners_change, show
 from tests.support.scenes.gate import refused
 from tests.support.scenes.promises import open_committee
 from tests.support.scenes.slots import logged, slot_request
@@ -37,7 +37,6 @@ DAY = 86400
 
 def decided(folder, size):
     with open_committee(folder, size, KeyPolicy(rotate_after_seconds=3600)) as (committee, _):
-        let_ledger_decide(committee)
         yield committee
 
 
@@ -117,11 +116,10 @@ def test_liars_that_swap_two_columns_keep_no_ciphertext_closed(five):
 
 def test_a_rule_that_confirms_no_key_needs_all_custodians(tmp_path):
     names = [(f"ch-{each}", "CH") for each in range(1, 5)]
-    committee = build_committee(tmp_path, names, {"at_least": 3}, clock=Clock())
+    committee = found_committee(tmp_path, names, {"at_least": 3}, clock=Clock())
     try:
         committee.open_all()
         committee.generate()
-        let_ledger_decide(committee)
         assert new_keys(committee, slot_request(committee), names=committee.ids[:3]) is None
         assert len(new_keys(committee, slot_request(committee))) == 2
     finally:
@@ -164,12 +162,6 @@ def test_the_gate_refuses_a_false_count_a_data_set_and_too_many_slots(five):
     require_room(70, 468)
     with pytest.raises(MalformedError):
         require_room(70, 469)
-
-
-@pytest.mark.quick
-def test_slots_need_the_ledgers_say(tmp_path):
-    with open_committee(tmp_path, 3) as (committee, _):
-        refused(committee.nodes["ch-1"], logged(committee, slot_request(committee)), "slots", Reason.UNSUPPORTED)
 
 
 def test_the_quota_counts_each_slot_also_after_a_restart_and_no_refusal(three):

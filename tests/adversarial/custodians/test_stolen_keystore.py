@@ -18,6 +18,7 @@ from keyquorum_core.job.manifest import job_id, payload, sign_manifest, subject
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.job_binding import JobBinding
+from tests.support.bed.committee import commit_roster
 from tests.support.ceremonies import Make, Rebuild, approve, derived, refused
 from tests.support.renewing import copied, open_copy, renew
 from tests.support.scenes.promises import open_committee
@@ -60,6 +61,7 @@ def test_a_copy_fetches_the_seeds_of_later_epochs_only_until_the_keys_are_renewe
         stolen, errors = fetch(committee, clock, thief, "no-1")
         assert (stolen, errors) == (seeds(committee.nodes["no-1"], 2), set()), "new seeds alone heal nothing"
         renew(committee, "no-1")
+        commit_roster(committee)
         Make.rotate(committee, "key-1").activate()
         assert fetch(committee, clock, thief, "no-1", epoch=3) == ({}, {Reason.SIGNATURE})
         assert fetch(committee, clock, thief, "no-1", epoch=2) == ({}, {Reason.CEREMONY})
@@ -82,6 +84,7 @@ def test_custodians_copied_one_after_the_other_are_never_a_quorum_together(tmp_p
         for name in victims:
             thieves.append(steal(committee, name, tmp_path / name))
             renew(committee, name)
+            commit_roster(committee)
             Make.rotate(committee, "key-1").activate()
         newest = len(victims) + 1
         known = seeds(committee.nodes[owned], newest)
@@ -102,6 +105,7 @@ def test_a_copy_that_answers_and_cosigns_counts_for_nobody_who_has_the_new_roste
         thief = steal(committee, "no-1", tmp_path / "copy")
         before = committee.roster
         renew(committee, "no-1")
+        commit_roster(committee)
         wanted = committee.manifest()
         request = committee.owner_request(sign_manifest(wanted, committee.owner.identity))
         committee.ledger.bring(thief.witness)  # it still trusts the log
@@ -133,6 +137,7 @@ def test_a_copy_does_not_start_under_the_new_roster(tmp_path):
     with open_committee(tmp_path / "all") as (committee, _):
         copy = copied(committee, "no-1", tmp_path / "copy")
         renew(committee, "no-1")
+        commit_roster(committee)
         shutil.copy(committee.folder / "roster.json", copy)
         error = refused(Reason.ROSTER, open_copy, committee, copy)
         assert "identity on disk is not the one in the roster" in error.message

@@ -15,15 +15,15 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import Combiner
 from keyquorum_core.job import manifest
 from keyquorum_core.release.protocol import Leaf, open_share
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import build_committee
 
 CUSTODIANS = [("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS")]
 
 
 def test_g1_nothing_a_custodian_says_holds_a_seed_a_part_a_contribution_or_a_key(tmp_path: Path) -> None:
     """G1: every share is sealed by its custodian to the recipient's key."""
-    committee = build_committee(tmp_path, CUSTODIANS, {"at_least": 2})
+    committee = found_committee(tmp_path, CUSTODIANS, {"at_least": 2})
     said: list[bytes] = []
     try:
         make = Make(committee, committee.plan("key-1"))

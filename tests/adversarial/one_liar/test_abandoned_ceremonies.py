@@ -53,9 +53,8 @@ async def test_a_removed_operators_order_can_be_cancelled(scene):
         assert (await client.ceremony_cancel(plan.ceremony_id)).step == "cancelled"
 
 
-async def test_a_withheld_receipt_ends_with_the_replacement(four, monkeypatch):
-    with monkeypatch.context() as hostile:
-        refuses(hostile, "erase", NO)
+async def test_a_withheld_receipt_ends_with_the_replacement(four):
+    with refuses(four, "erase", NO):
         await refusal(destroy(four, "key-1", 1))
     async with approving(four):
         await next_roster(four, remove=LIAR, add=("jp-1", "JP"))

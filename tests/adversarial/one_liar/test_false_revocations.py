@@ -12,24 +12,18 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from tests.support.ceremonies import refused
+from tests.support.data_sets import service_of
 from tests.support.restores import custodians as old
 from tests.support.restores.custodians import scene
 from tests.support.rights.owners_changes import lying_list
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import DAY, vouch
 
 __all__ = ["scene"]
 pytestmark = pytest.mark.slow
-
-
-def upgrade(scene):
-    let_ledger_decide(scene.committee)
-    scene.evidence = scene.committee.evidence(scene.worker, Identity.generate())
 
 
 def settle(committee):
@@ -38,14 +32,12 @@ def settle(committee):
 
 def revoke_as_before(scene, grant, at=old.ME):
     signed = GrantRevocation("demo", "hospital", Grant.peek(grant).id).sign(scene.hospital.identity)
-    calls = DataSetCalls()
-    calls._node, calls._work = scene.committee.nodes[at], on_the_spot
+    calls = service_of(scene.committee.nodes[at])
     return asyncio.run(calls.RevokeGrant(RevokeGrantRequest(revocation=signed), None)).receipt
 
 
 def test_one_custodians_list_ends_no_grant(scene):
     committee = scene.committee
-    upgrade(scene)
     grant = old.listed(scene)
     enter(committee, lying_list(committee, committee.ids[2], f"hospital/{Grant.peek(grant).id}"))
     node = committee.nodes[old.ME]
@@ -55,7 +47,6 @@ def test_one_custodians_list_ends_no_grant(scene):
 
 def test_a_receipt_waits_until_the_revocation_holds_at_a_custodian_that_never_got_it(scene):
     committee = scene.committee
-    upgrade(scene)
     grant, (_, second, third) = old.listed(scene), committee.ids
     for name in (second, third):
         refused(Reason.LEDGER_UNWITNESSED, revoke_as_before, scene, grant, name)
@@ -68,7 +59,6 @@ def test_a_receipt_waits_until_the_revocation_holds_at_a_custodian_that_never_go
 @pytest.mark.parametrize("way", ["withdrawal", "release 0.2"])
 def test_a_revoked_key_ends_no_grant(scene, way):
     committee, fingerprint = scene.committee, scene.hospital.identity.public.fingerprint
-    upgrade(scene)
     grant, now = old.listed(scene), committee.clock.now
     enter(committee, first := old.revoking(committee, 1, fingerprint))
     if way == "withdrawal":
@@ -89,7 +79,6 @@ def test_a_revoked_key_ends_no_grant(scene, way):
 @pytest.mark.parametrize("state", ["cut off", "restored"])
 def test_a_key_that_was_revoked_days_ago_ends_no_grant(scene, state):
     committee = scene.committee
-    upgrade(scene)
     grant, others = old.listed(scene), committee.ids[1:]
     backup = restoring.back_up(committee, old.ME)
     readers = others if state == "cut off" else None
@@ -110,17 +99,17 @@ def test_a_key_that_was_revoked_days_ago_ends_no_grant(scene, state):
 
 
 def test_a_revocation_for_another_cluster_ends_no_grant(scene):
-    upgrade(scene)
-    grant, calls = old.listed(scene), DataSetCalls()
+    grant, calls = old.listed(scene), service_of(scene.node)
     signed = GrantRevocation("pilot", "hospital", Grant.peek(grant).id).sign(scene.hospital.identity)
-    calls._node, calls._work = scene.committee.nodes[old.ME], on_the_spot
     with suppress(KeyquorumError):
         asyncio.run(calls.RevokeGrant(RevokeGrantRequest(revocation=signed), None))
-    assert calls._node.gate.release(scene.request(grant=grant)).custodian == old.ME
+    assert scene.node.gate.release(scene.request(grant=grant)).custodian == old.ME
 
 
 def test_the_last_revocation_within_the_quota_can_be_repeated(scene, monkeypatch):
     monkeypatch.setattr("keyquorum_custodian.legacy.revoked_grants._MAX_REVOKED", 1)
     grant = scene.grant()
-    assert [bool(revoke_as_before(scene, grant)) for _ in range(2)] == [True, True]
+    refused(Reason.LEDGER_UNWITNESSED, revoke_as_before, scene, grant)
+    settle(scene.committee)
+    refused(Reason.LEDGER_UNWITNESSED, revoke_as_before, scene, grant)
     refused(Reason.QUOTA, revoke_as_before, scene, scene.grant())

@@ -19,11 +19,10 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_custodian.decide.permits import Data
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_protos.v1 import sealing_pb2 as pb
-from tests.support.bed.cluster import connect, fails, scene
+from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.former_members import everywhere, forge
-from tests.support.keys.older_cluster import running_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.successors import dora, granted_job, heir, local
 from tests.support.rights.teams import Team
@@ -89,7 +88,7 @@ async def test_an_heir_takes_no_false_data_of_its_other_name(owners, heir, monke
         member = Delegate("bob", signer.public)
         value = DataSetValue(owner="alice", identity=own.public, name="d", digest=false.digest, delegate=member)
         await owners.enter(owners_change(owners.committee, signer, value))
-        await fails(Reason.DIGEST, find_data(alice._session, "dora/d"))
+        await fails(Reason.NOT_FOUND, find_data(alice._session, "dora/d"))
         await owners.enter(owners_change(owners.committee, own, replace(value, owner="dora", delegate=None)))
         assert (await find_data(alice._session, "dora/d")).digest == false.digest
 

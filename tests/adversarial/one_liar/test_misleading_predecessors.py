@@ -1,21 +1,20 @@
 """per and the coordinator choose a predecessor that is not what custodians use, so that a difference looks small."""
 
 import time
-from contextlib import suppress
 from dataclasses import replace
 
 import pytest
 
 from keyquorum.admin.inbox.planning import _serves_as
 from keyquorum.cli.operators import cluster_plan
-from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document
+from keyquorum_core.errors import Reason
+from keyquorum_core.joining.documents import CUSTODIANS_POLICY, ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from tests.support import policies
-from tests.support.boards.founded import DAY, agree, founded, key_of, owners_at, scene
+from tests.support.boards.founded import DAY, founded, key_of, scene
 from tests.support.boards.hostile_operator import next_members, next_roster, post, stated
-from tests.support.boards.misleading_documents import RULE, SAME, cosigned, edited_policy, permits
+from tests.support.boards.misleading_documents import RULE, cosigned, edited_policy, permits
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
@@ -87,49 +86,7 @@ def test_a_bundle_for_one_custodian_does_not_hide_new_rules_for_the_others(scene
     assert ["when { false }" in each for each in read] == [True, True], read[0]
 
 
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
-def test_signing_requests_after_an_upgrade_brings_no_removed_owner_back(scene, monkeypatch):
-    quinn, mallory = scene.inbox("quinn"), scene.request("mallory").encode()
-    quinn.items()
-    scene.join("owner", "carl")
-    before = list(scene.board.truth.values())
-    agree(scene, owners=["alice"], oldest_release="0.1", **SAME)
-    scene.deliver("ch-1")
-    agree(scene, owners=["alice"], oldest_release="0.3", **SAME)
-    roster = scene.board.register.chain[-1].envelope
-    scene.board.lie = lambda _: [*before, roster, mallory]
-    scene.enter(roster)
-    scene.deliver("ch-1", enter=False)
-    assert owners_at(scene) == ["alice"]
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {})  # that is the truth
-    monkeypatch.setattr(quinn._member.board, "post", lambda _: None)  # the coordinator only says OK
-    with suppress(StateError):
-        for request in map(scene.request, ("bob", "carl")):
-            assert "mallory" not in str(quinn.item(request.digest).changes)
-            quinn.sign(request.digest, request.words)
-    if signed := quinn.view().pending(MEMBERS):
-        by_per = Document.peek(sign_bulletin(signed.content, [key_of(scene, "per")]))
-        scene.enter(signed.verified([scene.board.register.roster], [by_per]).envelope)
-    scene.deliver("ch-1", enter=False)
-    assert "mallory" not in owners_at(scene)
-
-
 def test_a_plan_adopts_no_twin_with_a_number_in_place_of_true():
     made = (Bulletin("demo", "inventory", 1, 1, 2, {"trusted": each}) for each in (True, True, 1))
     draft, same, twin = (Document.peek(sign_bulletin(each, ())) for each in made)
     assert [_serves_as(each, draft, 1) for each in (same, twin)] == [True, False]
-
-
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
-def test_a_wider_bundle_is_shown_in_full_before_the_upgrade_too(scene):
-    simulated = {"classification": "medical", "to": policies.worker(development=True)}
-    last = scene.board.register.last(CUSTODIANS_POLICY).content
-    lax = {name: text.replace(RULE, "when { false }") for name, text in last.body["policies"].items()}
-    wide = replace(last, version=3, body=last.body | {"policies": lax})
-    post(scene, replace(wide, version=2, body=wide.body | {"custodians": ["is-1"]}), "olga", "per")
-    scene.deliver("ch-1")
-    assert not permits(scene, **simulated)
-    read = scene.client("quinn", "sign", post(scene, wide, "per").digest)
-    scene.deliver("ch-1")
-    assert permits(scene, **simulated)
-    assert "when { false }" in read

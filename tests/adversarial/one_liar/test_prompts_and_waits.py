@@ -10,7 +10,7 @@ import keyquorum_custodian.cli
 from keyquorum.admin.inbox import completion
 from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.admin.transfers import TransferMethods
-from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
+from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
@@ -20,7 +20,7 @@ from keyquorum_core.operators.roster import Operator, sign_roster
 from tests.support.board import PASSPHRASE, command
 from tests.support.boards.founded import agree, founded, scene
 from tests.support.boards.hostile_operator import post, stated
-from tests.support.boards.misleading_documents import MACHINE, SAME, removal, unchanged_file
+from tests.support.boards.misleading_documents import MACHINE, SAME, apply_after_an_outage, removal, unchanged_file
 from tests.support.boards.replaced_keys import theft
 from tests.support.rights import sessions as unwanted
 from tests.support.rights.sessions import scene as owners
@@ -31,29 +31,6 @@ __all__ = ["founded", "owners", "scene", "theft"]
 pytestmark = pytest.mark.slow
 
 TERMINAL = Mock(stdin=Mock(isatty=lambda: True))
-
-
-def apply_after_an_outage(scene, monkeypatch, in_ledger):
-    """Custodians answer only after the plan. The command stops after its first look."""
-    newest = {each.digest for each in (*in_ledger.values(), *scene.board.register.chain)}
-
-    def outcomes(profile, digests, *_, absent=(), **__):
-        holds = {each: each in newest for each in digests} | {each: each not in in_ledger for each in absent}
-        return {each: Confirmation(Outcome.IN_FORCE if holds[each] else Outcome.UNKNOWN, {}) for each in holds}
-
-    def once(missing):
-        if text := missing():
-            raise SystemExit(f"Waiting: {text}")
-
-    answers = iter([None])
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
-    monkeypatch.setattr(
-        "keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[], keys=[], verified=False)
-    )
-    monkeypatch.setattr("keyquorum_runtime.joining.dialogue.wait_for", once)
-    return scene.client("olga", "cluster", "apply", scene.root / "cluster.yaml", "--wait")
 
 
 @pytest.mark.parametrize("has_inventory", [False, True])
@@ -77,20 +54,8 @@ def test_apply_waits_for_a_list_that_an_outage_has_delayed(scene, monkeypatch):
     assert "Waiting: the custodians' decision on members" in apply_after_an_outage(scene, monkeypatch, in_ledger)
 
 
-@pytest.mark.sampled(1)
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
-@pytest.mark.parametrize("release", ["0.1", "0.3"])
-def test_apply_ends_in_an_upgraded_cluster(scene, monkeypatch, release):
-    """The file no longer describes the inventory from before the upgrade."""
-    agree(scene, oldest_release="0.1", workers={"old": MACHINE}, **SAME)
-    agree(scene, oldest_release=release, **SAME)
-    in_ledger = stated(scene, monkeypatch) if release == "0.3" else {}
-    assert "All documents are signed" in apply_after_an_outage(scene, monkeypatch, in_ledger)
-
-
-@pytest.mark.parametrize("scene", ["older"], indirect=True)
 def test_apply_without_yes_notices_a_key_that_an_outage_has_hidden(scene, monkeypatch):
-    agree(scene, oldest_release="0.3", **SAME)
+    agree(scene, quorum=3, **SAME)
     monkeypatch.setattr(completion, "planned_steps", lambda *_: [])
     monkeypatch.setattr(completion, "key_steps", lambda *_: [completion.KeyStep("demo", "rotate", 1)])
     monkeypatch.setattr(completion, "_late", lambda *_: [])

@@ -1,6 +1,5 @@
 """No one without a job's key passes off a result as held for review. The rule is "2 of 3"."""
 
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -67,15 +66,6 @@ def test_a_held_statement_must_name_a_result(site, monkeypatch):
 def test_a_receipt_of_the_other_roster_does_not_spoil_a_quorum(site):
     signers = mixed(site) | {"ch-1": site.new["ch-1"]}
     assert site.unpack(signers, site.leaf, site.index, site.outcome, site.artifacts) == {}
-
-
-@pytest.mark.quick
-def test_a_result_of_an_epoch_from_before_the_upgrade_opens_unless_it_is_held(tmp_path):
-    site = Robbed(tmp_path, {"/data": "a" * 64}, before_upgrade=True)
-    with closing(site.committee):
-        assert site.unpack(mixed(site), site.leaf, site.index, site.outcome, site.artifacts) == {}
-        with pytest.raises(KeyquorumError, match="count together"):
-            site.unpack_held(mixed(site))
 
 
 def test_keys_of_a_roster_in_between_count_only_for_an_ordinary_result_of_their_time(site):

@@ -11,23 +11,26 @@ from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, Kind
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.operators.roster import RELEASE
-from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.cluster import next_roster, running_cluster, scene
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import order
-from tests.support.custodian import build_committee
 from tests.support.keys.earlier_quorums import give_policy
 from tests.support.keys.erasures import approving
-from tests.support.keys.lying_custodians import LIAR, NO, destroy, four, refuses, resume, until
-from tests.support.keys.older_cluster import older
-from tests.support.scenes.ceremony_scene import open_scene, refusal
+from tests.support.keys.lying_custodians import (
+    LIAR,
+    NO,
+    destroy,
+    four,
+    refuses,
+    still_open,
+    until,
+    without_receipt,
+)
+from tests.support.scenes.ceremony_scene import refusal
 
-__all__ = ["four", "older", "running_cluster", "scene"]
+__all__ = ["four", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
-
-
-async def still_open(scene):
-    await resume(scene)
-    return [(each.step, str(each.error)) for each in await scene.running.server.ceremonies.records(running=True)]
 
 
 async def replace(scene, name):
@@ -37,42 +40,25 @@ async def replace(scene, name):
     await next_roster(scene, replace=name)
 
 
-async def without_receipt(scene, monkeypatch):
-    await scene.run(await scene.plan(Kind.ROTATE))
-    with monkeypatch.context() as hostile:
-        refuses(hostile, "erase", NO)
-        await refusal(destroy(scene, "key-1", 1))
-
-
-async def test_an_erasure_from_before_the_upgrade_can_be_ordered_again(older, monkeypatch):
-    await without_receipt(older, monkeypatch)
-    await next_roster(older, oldest_release=RELEASE)
-    assert not await still_open(older)
-    async with approving(older), connect(older) as client:
-        assert len((await client.key_destroy("key-1", 1)).receipts) == 3
-    assert older.committee.nodes[LIAR].keystore.epoch("key-1", 1).state == "destroyed"
-
-
-async def test_an_erasure_ends_after_its_plan_has_expired(older, monkeypatch):
+async def test_an_erasure_ends_after_its_plan_has_expired(scene, monkeypatch):
     end = int(time.time()) + 15
-    plan = await older.plan(Kind.DESTROY, created_at=end - PLAN_LIFETIME)
+    plan = await scene.plan(Kind.DESTROY, created_at=end - PLAN_LIFETIME)
     monkeypatch.setattr(driver, "APPROVAL_PATIENCE", PLAN_LIFETIME)
-    async with approving(older):
-        with monkeypatch.context() as hostile:
-            refuses(hostile, "erase", NO)
-            assert "at erase" in str(await refusal(older.run(plan)))
+    async with approving(scene):
+        with refuses(scene, "erase", NO):
+            assert "at erase" in str(await refusal(scene.run(plan)))
     await until(lambda: time.time() > end + 1)
-    assert not await still_open(older)
-    await destroy(older, "key-1", 1)
-    assert older.committee.nodes[LIAR].keystore.epoch("key-1", 1).state == "destroyed"
+    assert not await still_open(scene)
+    await destroy(scene, "key-1", 1)
+    assert scene.committee.nodes[LIAR].keystore.epoch("key-1", 1).state == "destroyed"
 
 
-async def test_an_erasure_ends_although_a_custodian_has_forgotten_it(scene, monkeypatch, tmp_path):
+async def test_an_erasure_ends_although_a_custodian_has_forgotten_it(scene, tmp_path):
     folder = scene.committee.nodes[LIAR].config.directory
     await scene.down(LIAR)
     shutil.copytree(folder, tmp_path / "disk")
     await scene.up(LIAR)
-    await without_receipt(scene, monkeypatch)
+    await without_receipt(scene)
     size = scene.committee.nodes[LIAR].witness.size
     await scene.down(LIAR)
     shutil.rmtree(folder)
@@ -89,12 +75,11 @@ async def test_an_erasure_ends_although_a_custodian_has_forgotten_it(scene, monk
     await destroy(scene, "key-1", 1)
 
 
-async def test_the_schedule_repeats_a_cancelled_erasure(four, monkeypatch):
+async def test_the_schedule_repeats_a_cancelled_erasure(four):
     await four.generate("brief", policy=KeyPolicy(retain_seconds=0))
     await four.run(await four.plan(Kind.ROTATE, "brief"))
     async with approving(four):
-        with monkeypatch.context() as hostile:
-            refuses(hostile, "erase", NO)
+        with refuses(four, "erase", NO):
             await four.running.server.tending.look()
             assert await still_open(four)
         await next_roster(four, remove=LIAR, add=("jp-1", "JP"))
@@ -121,20 +106,17 @@ async def test_a_decided_rotation_ends_when_the_liars_are_replaced(tmp_path, mon
     monkeypatch.setattr(Tending, "forever", AsyncMock())
     monkeypatch.setattr(driver, "_RETRIES", ())
     names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE"), ("is-1", "IS")]
-    committee = build_committee(tmp_path / "custodians", names, {"at_least": 3})
-    async with open_scene(committee, tmp_path / "co") as five:
+    committee = found_committee(tmp_path / "custodians", names, {"at_least": 3})
+    async with with_coordinator(committee, tmp_path / "coordinator") as five:
         await five.generate()
-        async with connect(five) as client:
-            (await client.data_key("key-1", **ABOUT)).close()
-        await next_roster(five, oldest_release=RELEASE)
-        with monkeypatch.context() as hostile:
-            refuses(hostile, "propose", UnavailableError(Reason.UNAVAILABLE, "away"), "is-1")
-            refuses(hostile, "activate", NO, "ch-1")
-            refuses(hostile, "activate", NO, "de-1")
+        with (
+            refuses(five, "propose", UnavailableError(Reason.UNAVAILABLE, "away"), "is-1"),
+            refuses(five, "activate", NO, "ch-1"),
+            refuses(five, "activate", NO, "de-1"),
+        ):
             await refusal(five.run(await five.plan(Kind.ROTATE)))
         async with approving(five):
-            with monkeypatch.context() as hostile:
-                refuses(hostile, "activate", NO, "de-1")
+            with refuses(five, "activate", NO, "de-1"):
                 await replace(five, "ch-1")
                 await replace(five, "de-1")
             give_policy(five)

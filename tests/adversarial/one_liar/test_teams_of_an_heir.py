@@ -24,11 +24,10 @@ from keyquorum_local.layout import SERVICES
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from tests.support import policies
 from tests.support.bed.clock import START
-from tests.support.bed.cluster import connect, fails, scene
+from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.former_members import everywhere, forge
-from tests.support.keys.older_cluster import running_cluster
 from tests.support.rights.services import owners
 from tests.support.rights.successors import dora, granted_job, heir, local
 from tests.support.rights.transfers import AlicesService
@@ -88,11 +87,11 @@ async def test_a_member_of_another_team_does_not_replace_inherited_data(owners, 
         await heir.team_remove("bob")
         false = await forge(heir, signer, tmp_path)
         everywhere(monkeypatch, false)
-        await fails(Reason.DIGEST, find_data(heir._session, "d"))
+        await fails(Reason.NOT_FOUND, find_data(heir._session, "d"))
         member = Delegate("bob", signer.public)
         value = DataSetValue(owner="alice", identity=own.public, name="d", digest=false.digest, delegate=member)
         await owners.enter(owners_change(owners.committee, signer, value))
-        await fails(Reason.DIGEST, find_data(heir._session, "d"))
+        await fails(Reason.NOT_FOUND, find_data(heir._session, "d"))
 
 
 async def test_a_notice_under_another_name_does_not_pass_for_a_registration(owners, heir):

@@ -7,9 +7,10 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
 from tests.support import policies
 from tests.support.bed.clock import START, Clock
+from tests.support.bed.committee import found_committee
+from tests.support.bed.operator_changes import commit_policy
 from tests.support.boards.by_hand import by_hand, fresh
 from tests.support.ceremonies import Destroy, Make, refused
-from tests.support.custodian import build_committee
 from tests.support.keys.one_holder import everywhere, finish, scene
 
 __all__ = ["scene"]
@@ -24,13 +25,10 @@ def test_a_backdated_plan_does_not_make_an_epoch_old_enough_to_erase(tmp_path, d
     rule = (
         '@id("young") forbid (principal, action == Action::"destroy", resource) when { resource.age_seconds < 604800 };'
     )
-    committee = build_committee(tmp_path, clock=Clock())
-    text = policies.ALLOW_ALL + rule
-    bundle = policies.bundle(
-        [committee.operator.identity], custodians=committee.ids, text=text, version=2, issued_at=START - 60
-    )
-    (committee.directory("ch-1") / "bulletins" / "policy.json").write_bytes(bundle)
+    committee = found_committee(tmp_path, clock=Clock())
     try:
+        committee.open_all()
+        commit_policy(committee, policies.ALLOW_ALL + rule)
         committee.generate(policy=KeyPolicy(retain_seconds=600))
         Make.rotate(committee, "key-1", created_at=START - days_back * DAY).activate()
         Make.rotate(committee, "key-1").activate()

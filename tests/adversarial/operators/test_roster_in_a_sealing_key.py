@@ -11,12 +11,13 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as cpb
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
-from tests.support.custodian import PASSPHRASE, build_committee
+from tests.support.custodian import PASSPHRASE
 from tests.support.data_sets import sealing_key_of
 from tests.support.jobs.older_results import Site
 from tests.support.scenes import transitions as t
-from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.changes import enter
 
 pytestmark = pytest.mark.slow
 
@@ -25,12 +26,9 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("change", ["witness", "log"])
 def test_the_courier_does_not_choose_the_roster_of_unpack(tmp_path, monkeypatch, capsys, change):
     site = Site.__new__(Site)
-    site.folder, site.committee = tmp_path, (c := build_committee(tmp_path / "c"))
+    site.folder, site.committee = tmp_path, (c := found_committee(tmp_path / "c"))
     c.open_all()
     c.generate()
-    let_ledger_decide(c)
-    t.enter_offers(c, *c.ids)
-    t.vouch(c)
     enter(c, Make.rotate(c, "key-1").confirm().certificate)
     file = json.loads(sealing_key_of(c, epoch=2).encoded)
     site._run()

@@ -13,6 +13,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.types import Run
 from keyquorum_custodian.ledger.reader import Reader
 from tests.support.bed.clock import START
+from tests.support.ceremonies import refused
 from tests.support.custodian import THREE
 from tests.support.data_sets import Scene
 from tests.support.logs.continuations import continue_with
@@ -86,10 +87,10 @@ def test_a_quorum_cannot_decide_a_run_because_another_quorum_could_see_a_fork(sc
 def test_the_coordinator_cannot_skip_the_leaf_of_an_earlier_run(scene):
     show(scene)
     grant, log = limited(scene, 1), scene.committee.ledger
-    log.append(run_of(ask(scene, grant)).to_bytes())
-    after_it = log.size
-    second = enter(scene, ask(scene, grant), first=after_it)
-    scene.refuses(second, "LEDGER_UNWITNESSED", "runs")
+    first, second = ask(scene, grant), ask(scene, grant)
+    log.append(run_of(first).to_bytes())
+    enter(scene, second, first=log.size)
+    refused(Reason.LEDGER_UNWITNESSED, scene.node.gate.release, second)
     show(scene)
     scene.refuses(second, "GRANT", "runs")
 
@@ -138,7 +139,6 @@ def test_a_grant_that_is_dated_ahead_has_its_run_in_only_one_ledger(tmp_path):
             released.append(committee.nodes["ch-1"].gate.release(request))
 
     with closing(scene.committee) as committee:
-        changes.let_ledger_decide(committee)
         grant = limited(scene, 1, issued_at=START + 20)
         run()
         committee.clock.now += 10

@@ -11,8 +11,8 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import refused
-from tests.support.custodian import build_committee
 from tests.support.data_sets import sealing_key_of
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     top = tmp_path_factory.mktemp("site")
-    committee = build_committee(top / "cluster")
+    committee = found_committee(top / "cluster")
     committee.open_all()
     committee.generate()
     to = sealing_key_of(committee)

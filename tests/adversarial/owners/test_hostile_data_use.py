@@ -12,6 +12,7 @@ from keyquorum.data.key_requests import make_request
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.jobs.grants.named_data import with_digests
 from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.datasets.grant import Grant, code_digest
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import assemble, endorse
@@ -28,13 +29,27 @@ from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_gpu_worker.attempt.data import JobData
 from tests.support import policies
 from tests.support.bed.clock import START
+from tests.support.bed.operator_changes import commit_policy
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.data_sets import FIVE, SECRET, Scene, key_request, offers_of, sealing_key_of
+from tests.support.scenes.changes import owners_change
+
+
+class ListingScene(Scene):
+    """The hospital lists each grant in the ledger, as its client does."""
+
+    def grant(self, header=None, **changes):
+        header, committee = header or self.header, self.committee
+        grant = super().grant(header, listed=True, to_identity=committee.owner.identity.public.fingerprint, **changes)
+        about = {"owner": "hospital", "identity": self.hospital.identity.public, "name": header.description.name}
+        value = DataSetValue(**about, digest=header.digest, grants=(ListedGrant.of(Grant.peek(grant)),))
+        committee.commit(owners_change(committee, self.hospital.identity, value))
+        return grant
 
 
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory):
-    made = Scene(tmp_path_factory.mktemp("data-sets"))
+    made = ListingScene(tmp_path_factory.mktemp("data-sets"))
     yield made
     made.committee.close()
 
@@ -76,8 +91,9 @@ def test_parts_that_were_released_for_a_short_lease_open_nothing_under_a_longer_
 
 @pytest.mark.slow
 def test_a_coordinator_cannot_show_the_worker_a_wider_grant_or_get_custodians_blamed(scene):
+    wider = scene.grant()
     request = scene.request(grant=scene.grant(outputs={"mean": 8}))
-    answers = scene.answers(request, scene.committee.ids, [DataInput(scene.header.encoded, scene.grant())])
+    answers = scene.answers(request, scene.committee.ids, [DataInput(scene.header.encoded, wider)])
     assert (answers.combination(confirmed=False), answers.blamed, answers.failure().reason) == (None, (), Reason.DIGEST)
 
 
@@ -141,11 +157,15 @@ def test_a_data_table_that_cannot_be_used(tmp_path, table):
         ({"data_sha256": "00" * 32}, "GRANT"),
         ({"regions": ("DE",)}, "REGION"),
         ({"not_after": START}, "EXPIRED"),
-        ({"issued_at": START - 1}, "STALE"),
     ],
 )
 def test_a_grant_that_does_not_fit(scene, changes, reason):
     scene.refuses(scene.request(grant=scene.grant(**changes)), reason)
+
+
+def test_a_grant_that_no_list_has_must_be_younger_than_the_custodian(scene):
+    header = scene.sealed(name="unlisted")
+    scene.refuses(scene.request(header, Scene.grant(scene, header, issued_at=START - 1)), "STALE")
 
 
 @pytest.mark.slow
@@ -258,10 +278,10 @@ def test_data_of_a_withheld_epoch_is_not_opened_for_a_job_of_a_later_one(tmp_pat
 
 
 @pytest.mark.parametrize("action", ["open", "release"])
-def test_policies_see_the_classification_of_the_data_whatever_the_job_says(scene, action, monkeypatch):
+def test_policies_see_the_classification_of_the_data_whatever_the_job_says(scene, action, request):
     rule = f'@id("no") forbid (principal, action == Action::"{action}", resource)'
-    engine = policies.engine(policies.ALLOW_ALL + rule + ' when { resource.classification == "personal" };')
-    monkeypatch.setattr(scene.node.policy._documents, "engine", lambda: engine)
+    commit_policy(scene.committee, policies.ALLOW_ALL + rule + ' when { resource.classification == "personal" };')
+    request.addfinalizer(lambda: commit_policy(scene.committee, policies.ALLOW_ALL))
     scene.refuses(scene.request(), "POLICY")
     assert scene.node.gate.release(scene.request(scene.sealed(classification="research")))
 

@@ -10,8 +10,8 @@ from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import PackedJob, _own_info, pack, unpack
 from keyquorum.jobs.packed.sections import framed
 from keyquorum_core.errors import Reason
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import refused
-from tests.support.custodian import build_committee
 from tests.support.data_sets import sealing_key_of
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 def site(tmp_path_factory):
     """Two packed jobs in ``carried``. The owner's copies of their keys are in ``inside``."""
     top = tmp_path_factory.mktemp("site")
-    committee = build_committee(top / "cluster")
+    committee = found_committee(top / "cluster")
     committee.open_all()
     committee.generate()
     to = sealing_key_of(committee)
@@ -34,6 +34,9 @@ def site(tmp_path_factory):
     for name in "ab":
         out, kept = top / "carried" / f"{name}.kqj", top / "inside" / name
         pack(read_folder(top / "job"), out, to, committee.owner, int(time.time()) + 3600, silent, kept)
+    # The last release had no private manifests.
+    (top / "job" / "job.toml").write_text("private = false\n" + (top / "job" / "job.toml").read_text())
+    pack(read_folder(top / "job"), top / "public.kqj", to, committee.owner, None, silent, top / "inside" / "public")
     return top, to.roster, committee.owner
 
 
@@ -59,6 +62,6 @@ def test_the_copy_for_one_job_opens_no_other(site):
 
 
 def test_the_key_in_a_file_of_the_last_release_is_still_used(site, tmp_path):
-    new = (site[0] / "carried" / "a.kqj").read_bytes()
-    (tmp_path / "old.kqj").write_bytes(new.removesuffix(framed(b"")) + framed((site[0] / "inside" / "a").read_bytes()))
+    new, key = (site[0] / "public.kqj").read_bytes(), (site[0] / "inside" / "public").read_bytes()
+    (tmp_path / "old.kqj").write_bytes(new.removesuffix(framed(b"")) + framed(key))
     assert "job fetch" in refused(Reason.MALFORMED, opened, site, tmp_path / "old.kqj").for_people()  # the empty result

@@ -13,12 +13,11 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1.sealing_pb2 import StoredGrant
-from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
+from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.client_world import job_folder
 from tests.support.keys.earlier_quorums import bobs_profile, push, with_bob
-from tests.support.keys.older_cluster import older
 
-__all__ = ["older", "running_cluster", "scene", "with_bob"]
+__all__ = ["running_cluster", "scene", "with_bob"]
 pytestmark = pytest.mark.slow
 
 GIVEN = {"key": "key-1", "classification": "personal", "regions": "CH"}
@@ -46,16 +45,6 @@ async def test_only_a_real_grant_that_names_code_makes_a_manifest_public(scene, 
 
         await alice.grant_create("d", to="bob", until="1d", entrypoint_sha256=await bob.grant_digest(folder))
         assert not await is_private()
-
-
-async def test_a_running_client_shows_no_manifest_after_the_oldest_release_was_raised(older, tmp_path):
-    await next_roster(older, oldest_release="0.3")
-    folder = job_folder(tmp_path / "job")
-    async with connect(older) as client:
-        assert (await client.submit(folder, **GIVEN)).job.concealed is None
-        await next_roster(older, oldest_release="0.4")
-        await client.submit(folder, **GIVEN)
-        assert sorted(each.concealed is None for each in await client.jobs()) == [False, True]
 
 
 @pytest.mark.parametrize("line", ["", "private = true\n"])

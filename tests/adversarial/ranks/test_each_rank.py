@@ -9,8 +9,9 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.options import JobOptions
 from tests.support import policies
-from tests.support.bed.clock import START, Clock
-from tests.support.custodian import build_committee
+from tests.support.bed.clock import Clock
+from tests.support.bed.committee import found_committee
+from tests.support.bed.operator_changes import commit_policy
 from tests.support.scenes.gate import refused, signed
 from tests.support.vendor import CREATED_AT, development_vendor, inventory_json
 
@@ -27,11 +28,9 @@ when { resource.nodes > 2 && principal.region == "US" };
 def committee(tmp_path_factory):
     inventory = inventory_json()
     inventory["machines"].append({**inventory_json(ABROAD)["machines"][0], "name": "abroad", "region": "US"})
-    made = build_committee(tmp_path_factory.mktemp("each"), clock=Clock(), inventory=inventory)
-    text = policies.ALLOW_ALL + RULES
-    bundle = policies.bundle([made.operator.identity], custodians=made.ids, text=text, version=2, issued_at=START - 60)
-    (made.directory("ch-1") / "bulletins" / "policy.json").write_bytes(bundle)
+    made = found_committee(tmp_path_factory.mktemp("each"), clock=Clock(), inventory=inventory)
     made.open_all()
+    commit_policy(made, policies.ALLOW_ALL + RULES)
     made.generate()
     yield made
     made.close()

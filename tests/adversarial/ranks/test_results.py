@@ -27,7 +27,7 @@ from keyquorum_gpu_worker.attempt.ranks.parts import end_of
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.job_end import Ending
 from tests.support.bed.clock import Clock
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.scenes.gate import gates
 
 VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
@@ -79,7 +79,7 @@ class Job:
 
 @pytest.fixture(scope="module")
 def job(tmp_path_factory):
-    committee = build_committee(tmp_path_factory.mktemp("results"), clock=Clock())
+    committee = found_committee(tmp_path_factory.mktemp("results"), clock=Clock())
     committee.open_all()
     committee.generate()
     yield Job(committee)

@@ -16,12 +16,13 @@ from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.keystore.store import open_keystore
+from tests.support.bed.committee import found_committee
+from tests.support.bed.founding import found_ledger
 from tests.support.ceremonies import approve, order
 from tests.support.custodian import (
     PASSPHRASE,
     THREE,
     CustodianProcess,
-    build_committee,
     custodian_command,
     start_custodian_process,
 )
@@ -70,7 +71,7 @@ async def test_it_generates_rotates_is_repaired_and_destroys(tmp_path: Path, mon
 
     monkeypatch.setattr(Tending, "forever", never)
     soft = a_token()
-    committee = build_committee(tmp_path / "custodians", (*THREE, ("se-1", "SE")), {"at_least": 2})
+    committee = found_committee(tmp_path / "custodians", (*THREE, ("se-1", "SE")), {"at_least": 2})
     config = committee.directory(ME) / "custodian.toml"
     config.write_text(config.read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"'))
     store = open_keystore(load_config(config.parent), PASSPHRASE)
@@ -87,7 +88,7 @@ async def test_it_generates_rotates_is_repaired_and_destroys(tmp_path: Path, mon
     scene = Scene(committee, tmp_path / "coordinator")
     await scene.start()
     try:
-        await scene.generate()
+        await found_ledger(scene.running)
         assert in_token() == 3
         await scene.run(await scene.plan(Kind.ROTATE))
         assert in_token() == 6

@@ -16,6 +16,7 @@ from keyquorum.admin.inbox.declaration import read_declaration
 from keyquorum.admin.operators.policies import SETS, compile_set
 from keyquorum_coordinator.drills.engine import Drills
 from keyquorum_coordinator.ledger.outbox import request_id
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.drill_report import FULL, KINDS, DrillOutcome, DrillReport
 from keyquorum_core.errors import Reason, RefusedError
@@ -23,9 +24,11 @@ from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.joining.words import words_of
 from keyquorum_core.leaves.types import Drill, parse_leaf
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.server.calls.release_stream import Answering
+from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import ReleaseRequest
 from keyquorum_runtime.disk.atomic import replace_file
@@ -66,35 +69,40 @@ def checklist_policy() -> dict[str, str]:
     return dict(read_declaration(re.sub(r"WORDS-OF-\S+", words, declared).encode()).policies)
 
 
-def install(scene: DrillScene, files: dict[str, str], version: int, names: tuple[str, ...] = ()) -> None:
-    """Give these custodians, or else all nodes, the policy and empty lists."""
-    committee = scene.committee
-    signers = [committee.operator.identity]
-    folders = {(name,): committee.directory(name) for name in names or committee.ids}
-    if not names:
-        folders[()] = scene.running.config.directory
-    now = int(time.time())
-    for custodians, folder in folders.items():
-        bundle = policies.bundle(signers, custodians=custodians, text="\n".join(files.values()), version=version)
-        replace_file(folder / "bulletins/policy.json", bundle)
-        for kind in LIST_KINDS.values():
-            empty = Bulletin(committee.cluster, kind, version, now - 60, now + 3600, {"entries": []})
-            replace_file(folder / f"bulletins/{kind}.json", sign_bulletin(empty, signers))
+async def install(scene: DrillScene, files: dict[str, str], version: int) -> None:
+    """Commit this policy for all nodes, and empty lists."""
+    committee, now, cedar = scene.committee, int(time.time()), {"test.cedar": "\n".join(files.values())}
+    for node in committee.nodes.values():
+        DocumentReview(node.config).choose("automatic")
+    bodies = {Topic(kind): {"entries": []} for kind in LIST_KINDS.values()}
+    bodies[Topic("policy", "coordinator")] = PolicyBundle.make("coordinator", (), cedar).body()
+    for_coordinator = set(bodies)
+    bodies[Topic("policy")] = PolicyBundle.make("custodian", committee.ids, cedar).body()
+    for topic, body in bodies.items():
+        newest = committee.nodes["ch-1"].changes.newest(topic)
+        place = {"cluster_id": committee.roster.cluster_id, "replaces": newest.digest if newest else ""}
+        document = Bulletin(committee.cluster, topic.kind, version, now - 60, now + 3600, body, **place)
+        content = sign_bulletin(document, [committee.operator.identity])
+        await scene.running.server.changes.enter(content)
+        if topic in for_coordinator:
+            replace_file(scene.running.config.directory / f"bulletins/{topic.kind}.json", content)
 
 
 async def test_drills_pass_with_each_published_policy_unless_a_custodian_has_another(scene: DrillScene) -> None:
     for version, files in enumerate([checklist_policy(), *map(compile_set, SETS)], 2):
-        install(scene, files, version)
+        await install(scene, files, version)
         for kind in ("forged-evidence", "rotation"):  # together, they ask the policies all that a full drill asks
             report = await scene.drill(kind)
             assert report.outcome is DrillOutcome.PASSED, (list(files), report.parts[0].cause, failures(report))
-    install(scene, compile_set("research-open"), 9, ("ch-1",))
+    committee, cedar = scene.committee, "\n".join(compile_set("research-open").values())
+    about = {"custodians": ["ch-1"], "text": cedar, "version": 9, "cluster_id": committee.roster.cluster_id}
+    committee.nodes["ch-1"].bulletins.accept(policies.bundle([committee.operator.identity], **about))
     (failure,) = failures(await scene.drill("rotation"))
     assert "ch-1: POLICY" in failure
 
 
 async def test_a_full_drill_passes_and_leaves_everything_as_it_was(scene: DrillScene) -> None:
-    install(scene, compile_set("export-controlled"), 2)
+    await install(scene, compile_set("export-controlled"), 2)
     before = scene.root(1, key_id=REAL)
     report = await scene.drill(FULL, documents=drill_documents(scene.committee, scene.keys))
     assert not failures(report)

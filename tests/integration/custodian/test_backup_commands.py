@@ -8,8 +8,9 @@ import pytest
 from typer.testing import CliRunner
 
 from keyquorum_custodian.cli import app
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy, Make
-from tests.support.custodian import build_committee, start_custodian_process
+from tests.support.custodian import start_custodian_process
 from tests.support.scenes.restoring import back_up
 
 ME = "ch-1"
@@ -23,7 +24,7 @@ def run(*arguments):
 
 @pytest.mark.slow
 def test_the_custodians_record_and_the_files_are_put_together(tmp_path):
-    committee = build_committee(tmp_path / "custodians")
+    committee = found_committee(tmp_path / "custodians")
     vault = tmp_path / "vault"
     vault.mkdir()
     committee.open_all()

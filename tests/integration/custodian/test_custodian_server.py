@@ -23,7 +23,7 @@ from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job import manifest
-from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.protocol import Answer, Leaf, open_share, open_window, verify_answer
 from keyquorum_custodian.ceremonies.make import Shared
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
@@ -35,8 +35,10 @@ from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import self_signed
 from tests.support import policies
+from tests.support.bed.committee import found_committee
+from tests.support.bed.remote import show_ledger
 from tests.support.ceremonies import addressed
-from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
+from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, start_custodian_process
 from tests.support.custodian import custodian_command as command
 from tests.support.ledger import update_message
 from tests.support.scenes.releases_made import release_count
@@ -51,7 +53,7 @@ SECRETS: list[bytes] = []
 
 @pytest.fixture(scope="module")
 def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
-    built = build_committee(tmp_path_factory.mktemp("server"), metrics=True)
+    built = found_committee(tmp_path_factory.mktemp("server"), metrics=True)
     built.generate()
     store = built.nodes[NAME].keystore
     SECRETS.extend([*store.identity().seeds(), *store.seeds(store.epochs()[0]).values()])
@@ -71,6 +73,10 @@ def process(committee: Committee) -> Iterator[CustodianProcess]:
 async def channel(committee: Committee, process: CustodianProcess) -> AsyncIterator[grpc.aio.Channel]:
     async with committee.channel(NAME, process.address) as opened:
         yield opened
+
+
+def reference_values(committee: Committee, body: dict[str, Any], version: int) -> Bulletin:
+    return dataclasses.replace(bulletin("reference-values", body, version), cluster_id=committee.roster.cluster_id)
 
 
 def admin_identity(committee: Committee) -> tls.TlsIdentity:
@@ -242,7 +248,7 @@ async def test_certificates_are_watched_again_after_an_unexpected_error(tmp_path
 
     monkeypatch.setattr("keyquorum_custodian.server.certificate_watch.renew_admin", renew)
     monkeypatch.setattr("keyquorum_runtime.system.loops._RESTART_SECONDS", 0)
-    committee = build_committee(tmp_path)
+    committee = found_committee(tmp_path)
     server = CustodianServer(committee.open(NAME))
     await server.start()
     try:
@@ -317,6 +323,8 @@ async def test_a_ceremony_runs_over_the_wire(committee: Committee, process: Cust
         signed = [(await stub.Confirm(confirm, timeout=10)).certificate]
         signed += [node.ceremonies.confirm(plan.ceremony_id, commitments) for node in others.values()]
         activate = pb.ActivateRequest(ceremony_id=plan.ceremony_id, certificate=merge(signed))
+        committee.commit(activate.certificate)
+        await show_ledger(committee, channel)
         await stub.Activate(activate, timeout=10)
         await stub.Activate(activate, timeout=10)
         found = await rpc.CustodianStub(channel).Describe(pb.DescribeRequest(), timeout=5)
@@ -381,7 +389,7 @@ def test_bulletins_are_accepted_over_the_operator_s_listener_listed_and_never_ro
     folder = str(committee.directory(NAME))
 
     def accept(version: int, age: int, signers: int = 1) -> dict[str, Any]:
-        made = bulletin("reference-values", reference_json() | {"max_evidence_age": age}, version)
+        made = reference_values(committee, reference_json() | {"max_evidence_age": age}, version)
         path = tmp_path / f"{version}-{age}.json"
         path.write_bytes(sign_bulletin(made, [committee.operator.identity] * signers))
         done = command("bulletin", "accept", str(path), "--dir", folder, "--json")
@@ -410,7 +418,7 @@ def test_bulletins_are_accepted_over_the_operator_s_listener_listed_and_never_ro
 def test_install_verifies_reference_values_for_a_stopped_custodian(committee: Committee, tmp_path: Path) -> None:
     folder, path = committee.directory("no-1"), tmp_path / "values.json"
     file = folder / "bulletins" / "reference-values.json"
-    before, made = file.read_bytes(), bulletin("reference-values", reference_json(), 9)
+    before, made = file.read_bytes(), reference_values(committee, reference_json(), 9)
     path.write_bytes(sign_bulletin(made, [Identity.generate()]))
     assert command("install", str(path), "--dir", str(folder)).stderr.startswith("refused: SIGNATURE")
     assert file.read_bytes() == before
@@ -424,7 +432,9 @@ def test_a_policy_is_installed_at_a_running_custodian_and_left_for_a_stopped_one
 ) -> None:
     def bundle(custodian: str, version: int, *signers: Identity) -> str:
         path = tmp_path / f"{custodian}-{version}.json"
-        path.write_bytes(policies.bundle(signers, custodians=[custodian], version=version))
+        path.write_bytes(
+            policies.bundle(signers, custodians=[custodian], version=version, cluster_id=committee.roster.cluster_id)
+        )
         return str(path)
 
     operator = committee.operator.identity
@@ -550,7 +560,7 @@ def test_a_killed_custodian_serves_again_and_remembers_its_releases(committee: C
 
 
 def test_quarantine_is_listed_and_lifted_by_the_operator(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "committee")
+    committee = found_committee(tmp_path / "committee")
     try:
         node = committee.open(NAME)
         folder = str(node.config.directory)
@@ -592,7 +602,7 @@ def test_quarantine_is_listed_and_lifted_by_the_operator(tmp_path: Path) -> None
 
 
 def test_a_broken_owner_file_is_reported_in_status_log_and_metrics(tmp_path: Path) -> None:
-    built = build_committee(tmp_path, metrics=True, quota=999)  # not a copy of the running one, which has the ports
+    built = found_committee(tmp_path, metrics=True, quota=999)  # not a copy of the running one, which has the ports
     built.close()
     folder = built.directory(NAME)
     (folder / "owners" / "bob.json").write_bytes(b"")
@@ -610,7 +620,7 @@ def test_a_broken_owner_file_is_reported_in_status_log_and_metrics(tmp_path: Pat
 
 
 def test_a_sealed_custodian_names_the_page_about_unsealing(tmp_path: Path) -> None:
-    built = build_committee(tmp_path)
+    built = found_committee(tmp_path)
     built.close()
     with contextlib.closing(open_sealed(built.directory(NAME), clock=built.clock)) as sealed:
         page = sealed.warnings()[0].rpartition("see ")[2]

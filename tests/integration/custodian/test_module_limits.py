@@ -16,8 +16,9 @@ from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.keystore.store import open_keystore
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy, Make, derived
-from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee, custodian_command
+from tests.support.custodian import PASSPHRASE, THREE, Committee, custodian_command
 from tests.support.keys.tokens import ME, Clock, clock
 from tests.support.outside.limited_module import Limit, LimitedModule
 from tests.support.outside.softhsm import PIN, SoftToken, needs_softhsm, token_in
@@ -48,7 +49,7 @@ def module(tmp_path_factory: pytest.TempPathFactory, token: SoftToken) -> Limite
 @pytest.fixture
 def committee(tmp_path: Path, clock: Clock, module: LimitedModule) -> Iterator[Committee]:
     """A cluster without keys. ``ME`` is configured for the module, but still uses a passphrase."""
-    built = build_committee(tmp_path, THREE, {"at_least": 2}, clock=clock)
+    built = found_committee(tmp_path, THREE, {"at_least": 2}, clock=clock)
     built.close()
     config = built.directory(ME) / "custodian.toml"
     config.write_text(config.read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{module.path}"'))

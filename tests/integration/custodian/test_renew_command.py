@@ -10,7 +10,8 @@ import pytest
 
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.operators.roster import open_card
-from tests.support.custodian import PASSPHRASE, build_committee, custodian_command, start_custodian_process
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import PASSPHRASE, custodian_command, start_custodian_process
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +26,7 @@ def command(*arguments: str, status: int = 0, **environment: str) -> str:
 
 @pytest.mark.timeout(600)
 def test_the_same_card_comes_out_of_a_running_and_a_stopped_custodian(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "all")
+    committee = found_committee(tmp_path / "all")
     where = ["--dir", str(committee.directory(ME))]
 
     def renew(*options: str, status: int = 0, **environment: str) -> dict[str, Any]:

@@ -23,8 +23,9 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.backup_files import RECIPIENT_PURPOSE
 from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_runtime.disk import atomic
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import derived
-from tests.support.custodian import PASSPHRASE, Committee, build_committee, custodian_command
+from tests.support.custodian import PASSPHRASE, Committee, custodian_command
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.restoring import KEY, all_say, approve, back_up, enrol
 
@@ -35,7 +36,7 @@ ME = "ch-1"
 
 @pytest.fixture
 def committee(tmp_path: Path) -> Iterator[Committee]:
-    built = build_committee(tmp_path / "all")
+    built = found_committee(tmp_path / "all")
     built.generate()
     yield built
     built.close()
@@ -92,6 +93,7 @@ def test_to_a_hardware_module_that_keeps_the_seeds(committee: Committee, tmp_pat
                    "--pin-file", str(pin))  # fmt: skip
     committee.secrets[ME] = PIN
     enrol(committee, open_card(Path(made["card"]).read_bytes(), cluster=committee.cluster).custodian)
+    committee.ledger.enter(committee.roster_envelope)
     committee.open_all()
     node = committee.nodes[ME]
     with pytest.raises(KeyquorumError) as caught:

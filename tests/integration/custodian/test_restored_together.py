@@ -29,7 +29,7 @@ from tests.support.data_sets import Scene
 from tests.support.restores.custodians import ME, listed, offers, withdrawal
 from tests.support.rights.teams import Team
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import enter, let_ledger_decide
+from tests.support.scenes.changes import enter
 from tests.support.scenes.transitions import FIVE, approve, continue_log, knowing_decided, next_roster, serving, vouch
 
 pytestmark = pytest.mark.slow
@@ -38,8 +38,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def scene(tmp_path):
     made = Scene(tmp_path / "cluster", THREE, 2)
-    let_ledger_decide(made.committee)
-    enter(made.committee, *offers(made.committee))
     yield made
     made.committee.close()
 
@@ -133,8 +131,6 @@ def test_one_is_restored_and_one_replaced_and_apply_names_each_admins_only_reque
     scene = Scene(tmp_path / "cluster", FIVE, 3)
     committee = scene.committee
     request.addfinalizer(committee.close)
-    let_ledger_decide(committee)
-    enter(committee, *offers(committee))
     backups = back_up(committee, "jp-1")
     committee.close()
     shutil.rmtree(committee.directory("no-1"))

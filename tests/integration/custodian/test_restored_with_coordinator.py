@@ -6,8 +6,6 @@ while it was away.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -16,45 +14,17 @@ from sqlalchemy import select
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.storage.database import CeremonyRow
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_custodian.node import Node
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.custodian import build_committee
+from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.committee import found_committee
 from tests.support.restores.data import _destroy
-from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
-from tests.support.scenes.coordinator import Running, write_roster
+from tests.support.restores.running_coordinator import look_until, restore_custodian
 from tests.support.scenes.restoring import approve as approve_restore
-from tests.support.scenes.restoring import back_up, wreck_and_restore
+from tests.support.scenes.restoring import back_up
 
 pytestmark = pytest.mark.slow
 
 ME = "ch-1"
-
-
-async def _restore(scene: CeremonyScene, backup: bytes, *, without: str = "") -> Node:
-    """Restore the custodian from its backup and restart the cluster, except for one custodian that stays down."""
-    committee = scene.committee
-    await scene.running.stop()
-    for name in committee.ids:
-        await scene.down(name)
-    wreck_and_restore(committee, ME, backup)
-    config = scene.running.config
-    write_roster(config, committee.roster, committee.operator.identity)
-    for name in committee.ids:
-        if name != without:
-            await scene.up(name)
-    scene.running = await Running.again(config, committee, clock=committee.clock)
-    scene.operator = scene.running.caller("operator", "olga")
-    return committee.nodes[ME]
-
-
-async def _look_until(scene: CeremonyScene, done: Callable[[], bool]) -> None:
-    for _ in range(40):
-        await scene.running.server.tending.look()
-        if done():
-            return
-        await scene.running.server.fanout.probe_all()
-        await asyncio.sleep(0.25)
-    raise AssertionError("it does not come to that")
 
 
 @pytest.fixture(autouse=True)
@@ -66,68 +36,61 @@ def rounds_are_the_tests(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_a_missing_testimony_is_told_approved_and_heard_later(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "custodians")
-    async with open_scene(committee, tmp_path / "coordinator") as scene:
+    committee = found_committee(tmp_path / "custodians")
+    async with with_coordinator(committee, tmp_path / "coordinator") as scene:
         await scene.generate()
         backup, server = back_up(committee, ME), scene.running.server
         size = server.sequencer.latest.checkpoint.size
         await scene.run(await scene.plan(Kind.ROTATE))
-        await _look_until(scene, lambda: server.fanout.links["is-1"].ledger_size > size)
-        node = await _restore(scene, backup, without="no-1")  # the ledger stays closed until it is back
+        await look_until(scene, lambda: server.fanout.links["is-1"].ledger_size > size)
+        node = await restore_custodian(scene, backup, without="no-1")  # the ledger stays closed until it is back
         approve_restore(node)
-        await _look_until(scene, lambda: bool(node.ceremonies.approvals.pending()))
+        await look_until(scene, lambda: bool(node.ceremonies.approvals.pending()))
         await scene.running.server.fanout.probe_all()
         found = await scene.operator.cluster.Status(pb.ClusterStatusRequest())
         said = {each.health.custodian: each.described.waits_for for each in found.custodians}
         assert said[ME] == "the recovery statement of no-1 is missing"
         scene.approve(ME)
-        await _look_until(scene, lambda: not node.restore_state.restored)
+        await look_until(scene, lambda: not node.restore_state.restored)
         assert node.restore_state.unheard == ("no-1",)
-        await _look_until(scene, lambda: scene.running.server.confirmation.state == "current")
+        await look_until(scene, lambda: scene.running.server.confirmation.state == "current")
         await scene.up("no-1")
-        await _look_until(scene, lambda: not node.restore_state.unheard)
-
-
-async def test_it_counts_for_nothing_until_proved_and_a_destroyed_epoch_is_destroyed_there_too(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "custodians")
-    async with open_scene(committee, tmp_path / "coordinator") as scene:
-        await scene.generate()
-        await scene.run(await scene.plan(Kind.ROTATE))
-        backup = back_up(committee, ME)
-        assert (await _destroy(scene, 1))[-1].note.endswith("3 receipts; backups still contain them: ch-1 (1)")
-
-        node, standing = await _restore(scene, backup), scene.running.server.status_reporter
-
-        found = await scene.operator.cluster.Status(pb.ClusterStatusRequest())
-        assert [each.health.custodian for each in found.custodians if each.described.restored] == [ME]
-        assert await standing.survivable() == {"key-1": 0}
-        approve_restore(node)
-        await _look_until(scene, lambda: not node.restore_state.restored)
-        assert set(node.restore_state.withheld) == {("key-1", 1)}
-        await scene.running.server.fanout.probe_all()
-        assert await standing.survivable() == {"key-1": 1}
-
-        row = node.keystore.epoch("key-1", 1)
-        assert row is not None
-        assert node.keystore.seeds(row)
-        events = await _destroy(scene, 1)
-        assert events[-1].note.endswith("backups still contain them: ch-1 (1); older backups can contain them: ch-1")
-        assert node.keystore.seeds(row) == {}
-        assert not any("WITHHELD" in warning for warning in node.warnings())
-        assert [(each.epoch, each.state) for each in await scene.epochs()] == [(2, "active"), (1, "destroyed")]
+        await look_until(scene, lambda: not node.restore_state.unheard)
 
 
 async def test_the_coordinator_orders_no_repair_for_new_keys(tmp_path: Path) -> None:
-    committee = build_committee(tmp_path / "custodians")
-    async with open_scene(committee, tmp_path / "coordinator") as scene:
+    committee = found_committee(tmp_path / "custodians")
+    async with with_coordinator(committee, tmp_path / "coordinator") as scene:
         await scene.generate()
         backup = back_up(committee, ME)
         await scene.run(await scene.plan(Kind.ROTATE))
-        node = await _restore(scene, backup)
+        node = await restore_custodian(scene, backup)
         approve_restore(node)
-        await _look_until(scene, lambda: not node.restore_state.restored)
+        await look_until(scene, lambda: not node.restore_state.restored)
         await scene.running.server.tending.look()
         assert ME in (await scene.epochs())[0].stale
         database = scene.running.server.database
         kinds = await database.read(lambda session: list(session.scalars(select(CeremonyRow.kind))))
         assert sorted(kinds) == [Kind.GENERATE, Kind.ROTATE]
+
+
+async def test_it_counts_for_nothing_until_proved_and_a_destroyed_epoch_is_destroyed_there_too(tmp_path: Path) -> None:
+    committee = found_committee(tmp_path / "custodians")
+    async with with_coordinator(committee, tmp_path / "coordinator") as scene:
+        await scene.generate()
+        await scene.run(await scene.plan(Kind.ROTATE))
+        backup = back_up(committee, ME)
+        assert (await _destroy(scene, 1))[-1].note.endswith("3 receipts; backups still contain them: ch-1 (1)")
+
+        node, standing = await restore_custodian(scene, backup), scene.running.server.status_reporter
+
+        found = await scene.operator.cluster.Status(pb.ClusterStatusRequest())
+        assert [each.health.custodian for each in found.custodians if each.described.restored] == [ME]
+        assert await standing.survivable() == {"key-1": 0}
+        approve_restore(node)
+        await look_until(scene, lambda: not node.restore_state.restored)
+        await look_until(scene, lambda: node.keystore.epoch("key-1", 1).state == "destroyed")
+        assert node.keystore.seeds(node.keystore.epoch("key-1", 1)) == {}
+        await scene.running.server.fanout.probe_all()
+        assert await standing.survivable() == {"key-1": 1}
+        assert [(each.epoch, each.state) for each in await scene.epochs()] == [(2, "active"), (1, "destroyed")]

@@ -26,7 +26,8 @@ from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_protos.v1 import restoration_pb2 as restoration_pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as restoration_rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, start_custodian_process
 from tests.support.custodian import custodian_command as command
 from tests.support.faults.memory import can_read_memory, find_in_memory
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
@@ -38,7 +39,7 @@ NAME = "ch-1"
 
 @pytest.fixture(scope="module")
 def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
-    built = build_committee(tmp_path_factory.mktemp("sealing"))
+    built = found_committee(tmp_path_factory.mktemp("sealing"))
     built.generate()
     built.close()
     yield built

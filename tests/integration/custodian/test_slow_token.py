@@ -13,7 +13,7 @@ from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.server.calls.services import CustodianService
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 @needs_softhsm
 async def test_it_delays_only_the_release_that_needs_it(tmp_path):
-    committee, token = build_committee(tmp_path), Token.open(MODULE, PIN, a_token().label)
+    committee, token = found_committee(tmp_path), Token.open(MODULE, PIN, a_token().label)
     node, answers_again = committee.open_all()["ch-1"], threading.Event()
     reseal(node.keystore, TokenWrapping(token, Scheme.PKCS11_SEEDS))
     committee.generate()

@@ -13,8 +13,9 @@ from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 from keyquorum_custodian.keystore.store import Keystore
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy, Make, derived
-from tests.support.custodian import PASSPHRASE, THREE, build_committee
+from tests.support.custodian import PASSPHRASE, THREE
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 
 pytestmark = [pytest.mark.slow, needs_softhsm]
@@ -30,7 +31,7 @@ def token():
 @pytest.fixture
 def committee(tmp_path):
     """Each custodian has two epochs with two seeds each."""
-    with closing(build_committee(tmp_path, THREE, {"at_least": 2})) as built:
+    with closing(found_committee(tmp_path, THREE, {"at_least": 2})) as built:
         config = built.directory(ME) / "custodian.toml"
         config.write_text(config.read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"'))
         built.generate()

@@ -28,7 +28,6 @@ from tests.support.data_sets import key_request, sealing_key_of
 from tests.support.keys.tokens import ME, Clock, clock, committee, custodians, token
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, needs_softhsm
 from tests.support.processes.alone import alone, fork
-from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.slots import logged, slot_request
 
 __all__ = ["clock", "committee", "custodians", "token"]
@@ -207,8 +206,7 @@ def test_seeds_in_a_token_do_not_follow_to_another_scheme(committee: Committee, 
 
 def test_seeds_in_a_token_give_the_contributions_to_slots(committee: Committee) -> None:
     asked, recipient = slot_request(committee, 3), committee.owner.recipient
-    let_ledger_decide(committee)
-    node, request = committee.nodes[ME], logged(committee, asked)
+    node, request = committee.open_all()[ME], logged(committee, asked)
     answer = asyncio.run(Answering(node, Metrics(ME, "CH")).answer_with_token(committee.message(ME, request)))
     assert answer.HasField("share"), answer.refusal
     share = recipient.open(answer.share.sealed, share_info(Leaf.parse(request.leaf).hash(), ME, recipient.public))

@@ -26,7 +26,7 @@ from keyquorum_runtime.rpc.guard import Guard
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import CertificateAuthority, name_of, self_signed
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.outside.network import balancer_of, ingress
 
 pytestmark = pytest.mark.timeout(120)
@@ -36,7 +36,7 @@ CALLERS = CertificateAuthority.create("demo", now=int(time.time()))
 
 @pytest.fixture
 def committee(tmp_path):
-    built = build_committee(tmp_path / "committee")
+    built = found_committee(tmp_path / "committee")
     yield built
     built.close()
 

@@ -1,6 +1,5 @@
 """Promise: agents and commands follow transfers as the custodians' gate does. The ledger and statements are real."""
 
-import time
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -15,22 +14,19 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
-from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.coordinator.standing import require_standing
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
-from tests.support.bed.cluster import connect, fails, next_roster, running_cluster
+from tests.support.bed.cluster import connect, fails, running_cluster
 from tests.support.keys.held_requests import delay
 from tests.support.keys.invented_epochs import WorkerLink
-from tests.support.keys.older_cluster import older
-from tests.support.rights.services import Owners, owners
+from tests.support.rights.services import owners
 from tests.support.scenes.changes import owners_change
 
-__all__ = ["older", "owners", "running_cluster"]
+__all__ = ["owners", "running_cluster"]
 pytestmark = pytest.mark.slow
 
 
@@ -67,18 +63,6 @@ async def test_a_later_owner_of_a_name_gets_no_services_of_the_earlier_ones(owne
     service = await owners.service(first)
     await owners.transfer(first, owners.new("alice"))
     await owners.expect(service, runs=False)
-
-
-async def test_a_service_of_the_last_release_runs_unless_it_was_revoked_then(older):
-    owners = Owners(older)
-    kept, revoked = [await owners.service(owners.alice, listed=False) for _ in range(2)]
-    revocation = GrantRevocation("demo", "alice", revocation_id(revoked[1])).sign(owners.alice.identity)
-    for node in older.committee.nodes.values():
-        node.revoked_grants.add(revocation, int(time.time()))
-    await next_roster(older, oldest_release=RELEASE)
-    await owners.enter()
-    await owners.expect(kept, runs=True)
-    await owners.expect(revoked, runs=False)
 
 
 @pytest.mark.quick

@@ -29,7 +29,8 @@ from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
 from keyquorum_gpu_worker.evidence.tss import Tss
 from keyquorum_gpu_worker.keys import JobKeys
-from tests.support.custodian import Committee, build_committee
+from tests.support.bed.committee import found_committee
+from tests.support.custodian import Committee
 from tests.support.machines.swtpm import Manufacturer, require_pytss
 from tests.support.machines.tpm_worker import BOOT, HANDLE, Machine, Registrar, activate, machine, show
 from tests.support.vendor import MEASUREMENT, bulletin, development_chip, inventory_json, reference_json
@@ -56,7 +57,7 @@ def tpm_reference() -> dict[str, object]:
 @pytest.fixture(scope="module")
 def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
     require_pytss()
-    made = build_committee(
+    made = found_committee(
         tmp_path_factory.mktemp("custodians"), reference=reference_json() | {"tpm2": tpm_reference()}
     )
     made.open_all()

@@ -47,7 +47,7 @@ def _found(root):
                     scene.join(role, name)
                     JoiningStore(scene.root / name).trust(scene.request("olga"))
             scene.join("owner", "bob")
-        for name, declared in (("ledger", {"oldest_release": "0.3"}), ("older", {"oldest_release": "0.1"})):
+        for name, declared in (("ledger", {}), ("older", {"oldest_release": "0.1"})):
             with Scene(shutil.copytree(root / "called", root / name)).serving() as scene:
                 agree(scene, "quinn", classifications=["research", "medical"], **declared)
                 scene.deliver("ch-1")

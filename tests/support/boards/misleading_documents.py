@@ -5,8 +5,10 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 from keyquorum_coordinator.board.hosting import _Delivery
+from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
@@ -84,3 +86,26 @@ def hand_over(scene, document, *, decided=True):
     server = SimpleNamespace(changes=SimpleNamespace(enter=enter, settle=settle))
     with suppress(KeyquorumError):
         asyncio.run(_Delivery(scene.board)._deliver(document, server))
+
+
+def apply_after_an_outage(scene, monkeypatch, in_ledger):
+    """Custodians answer only after the plan. The command stops after its first look."""
+    newest = {each.digest for each in (*in_ledger.values(), *scene.board.register.chain)}
+
+    def outcomes(profile, digests, *_, absent=(), **__):
+        holds = {each: each in newest for each in digests} | {each: each not in in_ledger for each in absent}
+        return {each: Confirmation(Outcome.IN_FORCE if holds[each] else Outcome.UNKNOWN, {}) for each in holds}
+
+    def once(missing):
+        if text := missing():
+            raise SystemExit(f"Waiting: {text}")
+
+    answers = iter([None])
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
+    monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
+    monkeypatch.setattr(
+        "keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[], keys=[], verified=False)
+    )
+    monkeypatch.setattr("keyquorum_runtime.joining.dialogue.wait_for", once)
+    return scene.client("olga", "cluster", "apply", scene.root / "cluster.yaml", "--wait")

@@ -9,6 +9,7 @@ n-th commit. The command decides what is counted:
 - ``hold DIR N WHEN``: serve a custodian. Once its folder is open, count the commits that advance a ceremony.
 - ``prove DIR N WHEN``: like ``hold``, but count the commits in which a restored custodian accepts a document or leaves
   the restored state.
+- ``release DIR N WHEN``: like ``hold``, but count the commits that record releases.
 - ``serve DIR N WHEN``: serve a custodian. Counting starts once its folder is open. If WHEN is ``record``, it dies at
   the n-th release, after recording it and before answering.
 """
@@ -38,7 +39,7 @@ from tests.support.custodian import PASSPHRASE
 
 _left = -1
 _when = ""
-_COUNTED = {"hold": ("ceremony",), "prove": ("document", "mark")}
+_COUNTED = {"hold": ("ceremony",), "prove": ("document", "mark"), "release": ("release",)}
 _counted: tuple[str, ...] = ()
 _changed = ""
 
@@ -96,6 +97,7 @@ class DyingKeystore(Keystore):
 
     def record_release(self, record: ReleaseRecord, *, counted: bool = True) -> bool:
         global _left
+        _change("release")
         new = super().record_release(record, counted=counted)
         _left -= _when == "record"
         if _left == 0 and _when == "record":

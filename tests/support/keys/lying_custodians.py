@@ -2,33 +2,26 @@
 
 import asyncio
 import secrets
-from unittest.mock import AsyncMock
 
 import pytest
+from sqlalchemy import delete
 
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_custodian.ceremonies.steps import Steps
-from keyquorum_custodian.server.calls import description
-from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.bed.ceremonies import with_coordinator
+from tests.support.bed.cluster import without_repairs
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import TWO_OF_THREE
+from tests.support.scenes.ceremony_scene import refusal
 
 LIAR = "ch-1"
 NO = StateError(Reason.STATE, "no")
 
 
-def refuses(monkeypatch, step, error, who=LIAR):
-    honest = getattr(Steps, step)
-
-    async def lie(self, *arguments, **options):
-        if self._seat.me == who:
-            raise error
-        return await honest(self, *arguments, **options)
-
-    monkeypatch.setattr(Steps, step, lie)
+def refuses(scene, step, error, who=LIAR):
+    """Returns the wire's rule, which a ``with`` block ends."""
+    return scene.wire.drop(f"Ceremonies/{step.title()}", at=who, error=error)
 
 
 async def until(holds):
@@ -46,7 +39,7 @@ async def destroy(scene, key_id, epoch):
 @pytest.fixture
 async def four(tmp_path, monkeypatch):
     """With "2 of 4", honest co-holders have all seeds."""
-    monkeypatch.setattr(Tending, "forever", AsyncMock())
+    without_repairs(monkeypatch)
     names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE")]
     committee = found_committee(tmp_path / "custodians", names, TWO_OF_THREE)
     async with with_coordinator(committee, tmp_path / "coordinator") as scene:
@@ -60,18 +53,32 @@ async def resume(scene):
     await until(lambda: not ceremonies.running)
 
 
-def describe_more(monkeypatch, liar, more):
-    honest = description._describe
+def describe_more(scene, liar, more):
+    """The custodian also lists these epochs, under a new digest each time."""
 
-    def describe(node, keys, digest, *rest):
-        if node is liar and digest:
-            keys = [pb.KeyEpoch(key_id=h.key_id, epoch=h.epoch, state=h.state) for h in node.epochs.all()] + more
-            digest = secrets.token_hex(8)
-        return honest(node, keys, digest, *rest)
+    def describe(answer):
+        answer.keys.extend(more)
+        answer.keys_digest = secrets.token_hex(8)
 
-    monkeypatch.setattr(description, "_describe", describe)
+    scene.wire.rewrite_requests("Custodian/Describe", lambda request: request.Clear(), at=liar)
+    scene.wire.rewrite("Custodian/Describe", describe, at=liar)
 
 
 async def probe(scene):
     for link in scene.running.server.fanout.links.values():
         await link.probe()
+
+
+async def still_open(scene):
+    await resume(scene)
+    return [(each.step, str(each.error)) for each in await scene.running.server.ceremonies.records(running=True)]
+
+
+async def without_receipt(scene):
+    await scene.run(await scene.plan(Kind.ROTATE))
+    with refuses(scene, "erase", NO):
+        await refusal(destroy(scene, "key-1", 1))
+
+
+async def forget_epochs(scene):
+    await scene.running.server.database.write(lambda session: session.execute(delete(KeyRow)))

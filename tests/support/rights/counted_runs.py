@@ -1,5 +1,7 @@
 """Runs that a grant counts."""
 
+from dataclasses import replace
+
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.leaves.types import Run
 from keyquorum_core.ledger.proofs import reader_of
@@ -17,8 +19,9 @@ def show(scene, names=None, cosigners=None, first=0):
     log = scene.committee.ledger
     for name in names or scene.committee.ids:
         node = scene.committee.nodes[name]
-        node.witness.update(log.update(node.witness.size))
-        node.witness.update(log.update(node.witness.size, cosigned=log.cosigned(by=cosigners)))
+        for cosigned in (None, log.cosigned(by=cosigners)):
+            update = log.update(node.witness.size, cosigned=cosigned)
+            node.witness.update(replace(update, tail=None) if first else update)
         segment = cut_segment(first, log._leaves[first:], log.size, reader_of(log._nodes))
         node.reader.take(segment, segment.verify(node.witness.root))
 

@@ -5,15 +5,19 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum.data.sealed.sealing import describe
 from keyquorum_coordinator.cli import init
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from tests.support.bed.clock import START
 from tests.support.bed.cluster import connect
+from tests.support.data_sets import SECRET
 from tests.support.rights.teams import Team
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.coordinator import Caller
@@ -79,3 +83,18 @@ def successor_of_alice(config):
         each.unlink()
     init.issue_certificate(config.directory, "owner", "alice", out, now=int(time.time()) + 1, replace=True)
     return Caller(config, "owner", "alice")
+
+
+def forged(local):
+    """Bob inherits the hospital. Alice has left that team, and is still in Bob's. Returns her header and change."""
+    local.transfer()
+    committee, bob, alice = local.committee, local.bob.identity, local.committee.owner.identity
+    terms = {"name": "alice", "fingerprint": alice.public.fingerprint, "actions": ("store",), "not_after": START + 9999}
+    for team, nonces in (("hospital", "0"), ("hospital", ""), ("bob", "1")):
+        members = tuple(Delegation(nonce=each * 32, **terms) for each in nonces)
+        value = Delegations(owner=team, identity=bob.public, delegations=members)
+        enter(committee, owners_change(committee, bob, value))
+    false = make_header(describe(local.to, local.heir, "scans", "internal"), SECRET, local.to, alice)
+    member = Delegate("alice", alice.public)
+    value = DataSetValue(owner="bob", identity=bob.public, name="scans", digest=false.digest, delegate=member)
+    return false, owners_change(committee, alice, value)

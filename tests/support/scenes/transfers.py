@@ -56,12 +56,15 @@ class Scene(DataScene):
                 text = file.read().replace("waiting_period = 604800", f"waiting_period = {PERIOD}")
                 file.truncate(file.seek(0))
                 file.write(text)
-        self.restart()
-        commit_policy(committee, policies.ALLOW_ALL + SERVICES)
+        self.start_with(policies.ALLOW_ALL + SERVICES)
         self.generate("key-2", recoverable=True)
         self.recoverable = self.sealed(to=sealing_key_of(committee, "key-2"), name="scans")
         self.heir = replace(self.bob, name="hospital")
         self.passes(0)
+
+    def start_with(self, cedar):
+        self.restart()
+        commit_policy(self.committee, cedar)
 
     def look(self):
         """A server does this every second."""

@@ -26,7 +26,7 @@ from tests.support.bed.clock import START
 from tests.support.logs.revocations import Coordinator, revoke
 from tests.support.processes.mixed import first_release
 from tests.support.rights.service_gate import OTHER_CHIP, Scene
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change
+from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import refused, signed
 
 pytestmark = pytest.mark.slow
@@ -63,7 +63,7 @@ def test_a_service_gets_only_what_its_owner_and_the_policies_allow(scene):
     refused(node, scene.request(scene.service(issued_at=START - 9, not_after=START)), "window", Reason.EXPIRED)
     refused(node, scene.request(egress=()), "leaf", Reason.LEAF)
     refused(node, scene.committee.owner_request(scene.envelope, egress=("*",)), "service", Reason.RECIPIENT)
-    scene.decide_by(policies.ALLOW_ALL, 3)
+    scene.decide_by(policies.ALLOW_ALL)
     refused(node, scene.request(), "policy", Reason.POLICY)
     limited = Grant("00" * 32, "alice", 0, 1, "00" * 16, outputs={"a": 1})
     with pytest.raises(KeyquorumError, match="allows no connections"):
@@ -86,7 +86,6 @@ def test_a_revocation_survives_restarts_and_cannot_be_missed(scene):
 @pytest.mark.parametrize("case", ["listed before", "listed afterwards", "never listed, as in release 0.2"])
 def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
     committee, who = scene.committee, {"owner": "alice", "identity": scene.owner.public}
-    let_ledger_decide(committee)
     node = committee.nodes["ch-1"]
 
     def listing(envelope, after=""):
@@ -114,7 +113,6 @@ def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
 def test_a_hidden_service_of_release_0_2_ends_whatever_its_date(scene, command):
     """The coordinator does not show it to its owner, so the command does not know its id."""
     committee = scene.committee
-    let_ledger_decide(committee)
     node, coordinator = committee.nodes["ch-1"], Coordinator(committee)
     hidden, new = scene.service(issued_at=START + 1), scene.service(listed=True)
     assert node.gate.release(scene.request(hidden))
