@@ -14,8 +14,8 @@ MOCK, PATCH, OLDER = KINDS = ("mock-without-spec", "private-patch", "older-proto
 
 _MOCKS = {"Mock", "MagicMock", "AsyncMock", "NonCallableMock"}
 _OLDER_NAMES = {"build_committee", "let_ledger_decide"}
-_OLDER_MODULE = "tests.support.keys.older_cluster"
-_MAY_BE_OLDER = ("tests/legacy/", "tests/support/bed/committee.py", "tests/support/keys/older_cluster.py")
+_OLDER_MODULE = "tests.support.legacy.older_cluster"
+_MAY_BE_OLDER = ("tests/legacy/", "tests/support/bed/committee.py", "tests/support/legacy/")
 
 
 def _is_private(name):

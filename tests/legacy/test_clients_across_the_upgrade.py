@@ -26,7 +26,7 @@ from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE, build_committee
 from tests.support.data_sets import FIVE
 from tests.support.keys.false_sealing_keys import two_lie
-from tests.support.keys.older_cluster import older
+from tests.support.legacy.older_cluster import older
 from tests.support.scenes.ceremony_scene import open_scene
 
 __all__ = ["older"]

@@ -45,9 +45,9 @@ from tests.support.client_world import job_folder
 from tests.support.custodian import build_committee
 from tests.support.keys.epochs import call, lose_epoch, never_got
 from tests.support.keys.invented_epochs import invent
-from tests.support.keys.older_cluster import older
 from tests.support.keys.retired_epochs import Job, pass_time, served
 from tests.support.legacy.committees import keep_back_the_list_of, open_older_committee
+from tests.support.legacy.older_cluster import older
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.transitions import enter_offers, vouch

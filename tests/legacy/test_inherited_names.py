@@ -5,7 +5,7 @@ import pytest
 from keyquorum_core.errors import Reason
 from tests.support.keys.earlier_quorums import with_bob
 from tests.support.keys.former_members import refusals_of_a_former_members_header, refusals_of_a_previous_owners_header
-from tests.support.keys.older_cluster import running_cluster
+from tests.support.legacy.older_cluster import running_cluster
 from tests.support.rights.services import owners
 
 __all__ = ["owners", "running_cluster", "with_bob"]

@@ -18,8 +18,8 @@ from keyquorum_core.legacy.signed_notices import sign_notice
 from tests.support.bed.cluster import scene
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.keys.epochs import DAY, by_policy
-from tests.support.keys.older_cluster import running_cluster
 from tests.support.legacy.committees import open_older_committee
+from tests.support.legacy.older_cluster import running_cluster
 from tests.support.restores.custodians import offers
 from tests.support.restores.older_notices import restore
 from tests.support.scenes.changes import enter, let_ledger_decide, show

@@ -15,7 +15,7 @@ from keyquorum_core.release.ciphertext import epoch_of
 from tests.support.bed.cluster import ABOUT, connect, fails, next_roster
 from tests.support.client_world import job_folder
 from tests.support.keys.held_requests import rotate
-from tests.support.keys.older_cluster import older
+from tests.support.legacy.older_cluster import older
 from tests.support.restores.data import _destroy
 from tests.support.rights.stored_data import announced, seal
 

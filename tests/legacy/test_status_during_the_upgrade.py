@@ -32,8 +32,8 @@ from tests.support.bed.lies import (
     rewrite_status_statements,
 )
 from tests.support.custodian import build_committee
-from tests.support.keys.older_cluster import older
 from tests.support.keys.retired_epochs import refuses_new_work_under_epoch_1
+from tests.support.legacy.older_cluster import older
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.transitions import FIVE
 

@@ -14,8 +14,8 @@ from tests.support.bed.cluster import connect
 from tests.support.ceremonies import Make, certificate_of, refused
 from tests.support.client_world import job_folder
 from tests.support.keys.epochs import ROTATED, epochs
-from tests.support.keys.older_cluster import older
 from tests.support.legacy.committees import keep_back_the_list_of, open_older_committee
+from tests.support.legacy.older_cluster import older
 from tests.support.logs.continuations import import_in_fork, shown
 from tests.support.logs.roster_decisions import cut_off
 from tests.support.scenes.changes import let_ledger_decide, show

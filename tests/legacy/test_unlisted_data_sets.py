@@ -18,7 +18,7 @@ from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.former_members import everywhere, forge
 from tests.support.keys.held_requests import delay
-from tests.support.keys.older_cluster import running_cluster
+from tests.support.legacy.older_cluster import running_cluster
 from tests.support.legacy.upgraded_transfers import local
 from tests.support.logs.reads_in_a_fork import witnessed
 from tests.support.rights.services import owners

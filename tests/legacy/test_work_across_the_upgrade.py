@@ -23,7 +23,7 @@ from tests.support.keys.lying_custodians import (
     still_open,
     without_receipt,
 )
-from tests.support.keys.older_cluster import older
+from tests.support.legacy.older_cluster import older
 from tests.support.rights.services import TERMS, Owners, folder
 
 __all__ = ["folder", "older"]

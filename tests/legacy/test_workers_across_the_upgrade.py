@@ -22,7 +22,7 @@ from keyquorum_gpu_worker.coordinator.epochs import _is_real, confirm, rules_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import connect, fails, next_roster
 from tests.support.keys import invented_epochs as real
-from tests.support.keys.older_cluster import older
+from tests.support.legacy.older_cluster import older
 from tests.support.scenes.changes import owners_change
 
 __all__ = ["older"]

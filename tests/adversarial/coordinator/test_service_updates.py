@@ -18,7 +18,6 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from tests.support.bed.cluster import connect, fails, running_cluster
-from tests.support.keys.earlier_quorums import on_wire
 from tests.support.keys.epochs import committee, five
 from tests.support.keys.held_requests import delay
 from tests.support.logs.revocations import Coordinator, revoke
@@ -201,23 +200,22 @@ def test_a_revocation_voids_a_list_that_a_continuation_has_left_out(committee, i
 @pytest.mark.parametrize("command", ["revoke", "update"])
 async def test_a_command_ends_no_service_of_another_owner_name(owners, folder, monkeypatch, command):
     await owners.transfer(owners.new("dora"), owners.alice)
-    seen = []
     async with connect(owners.scene) as alice:
         await alice.service_create(folder, **TERMS)
-        with monkeypatch.context() as patch:
-            on_wire(patch, lambda _, answer: seen.extend(getattr(answer, "services", ())))
+        with owners.scene.wire.record("Services/List") as calls:
             (own,) = await alice.services()
-    service = peek_manifest(seen[0].manifest), bytes.fromhex(own.manifest_sha256)
+    (stored,) = calls[0].answers[0].services
+    service = peek_manifest(stored.manifest), bytes.fromhex(own.manifest_sha256)
     monkeypatch.setenv("KEYQUORUM_FOR", "dora")
     async with connect(owners.scene) as dora:
         await dora.service_create(folder, **TERMS)
         assert owners.gate_serves(service)
 
-        def edit(request, answer):
-            if type(request).__name__ == "ListServicesRequest" and not request.after:
-                answer.services.insert(0, seen[0])
+        def add_to_first_page(answer):
+            if not listings[-1].requests[0].after:
+                answer.services.insert(0, stored)
 
-        on_wire(monkeypatch, edit)
+        listings = owners.scene.wire.rewrite("Services/List", add_to_first_page).calls
         with pytest.raises(KeyquorumError, match="another owner"):
             await (dora.service_update(folder) if command == "update" else dora.service_revoke("dora/model"))
     assert owners.gate_serves(service)

@@ -1,7 +1,6 @@
 """The coordinator's errors never stand in for what custodians have signed."""
 
 from contextlib import suppress
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -15,7 +14,7 @@ from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.boards.processes import derive, guarded
 from tests.support.cluster import KEY
 from tests.support.custodian import PASSPHRASE
-from tests.support.keys.earlier_quorums import bobs_profile, on_wire, push, warnings, with_bob
+from tests.support.keys.earlier_quorums import bobs_profile, push, warnings, with_bob
 from tests.support.lies import liar
 from tests.support.rights.services import owners
 
@@ -49,13 +48,13 @@ def test_an_error_hides_no_approval(guarded):
         assert front.told
 
 
-async def test_an_error_hides_no_heir_from_a_revocation(owners, monkeypatch, caplog):
+async def test_an_error_hides_no_heir_from_a_revocation(owners, caplog):
     service = await owners.service(owners.alice)
     async with connect(owners.scene), bobs_profile(owners.scene) as bob:
         await owners.transfer(owners.alice, await bob._session.unlocked("owner"))
     retired = owners.alice.identity.public.fingerprint
 
-    def deny(request, _):
+    def deny(request):
         if request.question.topics:
             raise RefusedError(Reason.STATE, "no")
 
@@ -63,7 +62,7 @@ async def test_an_error_hides_no_heir_from_a_revocation(owners, monkeypatch, cap
         await resolve(operator._session, "owner", retired)
         assert "is retired" in warnings(caplog)[-1]
         caplog.clear()
-        on_wire(monkeypatch, deny)
+        owners.scene.wire.rewrite_requests("Changes/State", deny)
         assert await resolve(operator._session, "owner", retired) == (retired,)
     await owners.revoke(owners.alice)
     assert owners.gate_serves(service)
@@ -97,21 +96,20 @@ async def test_no_error_passes_for_a_cancellation(scene, monkeypatch, reason):
     assert "has cancelled" not in raised.value.for_people()
 
 
-async def test_no_error_removes_the_reason_of_a_refusal(scene, monkeypatch, tmp_path):
+async def test_no_error_removes_the_reason_of_a_refusal(scene, tmp_path):
     (job := tmp_path / "job").mkdir()
     (job / "main.py").write_text("")
     settings = 'entrypoint = "python main.py"\nclassification = "personal"\nregions = ["ch"]\n'
     (job / "job.toml").write_text(f'{settings}[data]\n"alice/d" = "/data/a"\n')
 
-    def deny(request, _):
-        if getattr(request, "question", SimpleNamespace(owner="")).owner == "bob":
+    def deny(request):
+        if request.question.owner == "bob":
             raise RefusedError(Reason.UNKNOWN_OWNER, "no")
 
     async with connect(scene) as alice, bobs_profile(scene) as bob:
         await push(scene, alice, tmp_path)
         asked = (await bob.grant_request("alice/d", job)).id
-        with monkeypatch.context() as patch:
-            on_wire(patch, deny)
+        with scene.wire.rewrite_requests("Changes/State", deny):
             await fails(Reason.UNKNOWN_OWNER, alice.grant_refuse(asked, "why"))
         await alice.grant_refuse(asked, "why")
         assert [each.answer for each in await bob.grant_reviews()] == ["why"]

@@ -15,7 +15,6 @@ import pytest
 
 import keyquorum
 import keyquorum.aio
-from keyquorum.cluster.connection import Connection
 from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
@@ -153,18 +152,6 @@ async def push(scene, client, folder):
     to = await client.key_export("key-1")
     keyquorum.seal(folder / "plain", folder / "d.kqs", to=to, name="d", classification="personal", **owner)
     await client.data_push(folder / "d.kqs")
-
-
-def on_wire(patch, edit):
-    """The coordinator edits its answers."""
-    honest = Connection.unary
-
-    async def unary(self, method, request, **options):
-        answer = await honest(self, method, request, **options)
-        edit(request, answer)
-        return answer
-
-    patch.setattr(Connection, "unary", unary)
 
 
 def identity(scene, name):

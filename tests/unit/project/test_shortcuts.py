@@ -19,7 +19,7 @@ from tests.shortcuts import KINDS, LIST, MOCK, OLDER, PATCH, ROOT, found, read_l
         ("node._clock = clock", [PATCH]),
         ("self._clock = clock; monkeypatch.setattr('a.public', '_value'); patch.object(A, '__init__')", []),
         ("build_committee(folder)", [OLDER]),
-        ("from tests.support.keys.older_cluster import older", [OLDER]),
+        ("from tests.support.legacy.older_cluster import older", [OLDER]),
     ],
 )
 def test_a_shortcut_is_recognised(source, kinds):
