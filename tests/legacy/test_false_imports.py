@@ -31,16 +31,8 @@ from tests.support.keys.epochs import (
     plant,
 )
 from tests.support.legacy.committees import list_of, open_older_committee, open_upgraded_committee
-from tests.support.logs.continuations import (
-    bring_back,
-    continue_real_log,
-    continue_with,
-    false_lists,
-    import_in_fork,
-    last,
-    show_false_log,
-    shown,
-)
+from tests.support.legacy.false_imports import false_lists, import_in_fork
+from tests.support.logs.continuations import bring_back, continue_real_log, continue_with, last, show_false_log, shown
 from tests.support.logs.forks import CUT_OFF, HONEST, LIAR, lose
 from tests.support.logs.live_continuations import refuse_and_continue
 from tests.support.logs.roster_decisions import cut_off, witnessed

@@ -4,11 +4,11 @@ import pytest
 
 from keyquorum_core.operators.roster import RELEASE
 from tests.support.custodian import new_roster
+from tests.support.legacy.committees import older_five
 from tests.support.logs.roster_decisions import (
     CORRUPT,
     DECEIVED,
     later,
-    older_five,
     withhold,
 )
 from tests.support.logs.witnesses import reopen

@@ -11,14 +11,13 @@ from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.transitions.requests import Requests
 from tests.support import ceremonies
 from tests.support.custodian import build_committee
-from tests.support.legacy.committees import open_older_committee
+from tests.support.legacy.committees import older_five, open_older_committee
 from tests.support.logs.continuations import GRANT, last
 from tests.support.logs.reported_revocations import is_in_force, keeping_after_loss, read_only, renew_unseen, revoke
 from tests.support.logs.roster_decisions import CORRUPT, DECEIVED, later, split
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.transitions import (
     DAY,
-    FIVE,
     Clock,
     approve,
     continue_log,
@@ -30,14 +29,8 @@ from tests.support.scenes.transitions import (
     withhold_decisions,
 )
 
+__all__ = ["older_five"]
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture
-def older_five(tmp_path):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
-    yield committee
-    committee.close()
 
 
 @pytest.mark.quick

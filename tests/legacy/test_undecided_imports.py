@@ -15,8 +15,9 @@ from tests.support.ceremonies import Make, certificate_of, refused
 from tests.support.client_world import job_folder
 from tests.support.keys.epochs import ROTATED, epochs
 from tests.support.legacy.committees import keep_back_the_list_of, open_older_committee
+from tests.support.legacy.false_imports import import_in_fork
 from tests.support.legacy.older_cluster import older
-from tests.support.logs.continuations import import_in_fork, shown
+from tests.support.logs.continuations import shown
 from tests.support.logs.roster_decisions import cut_off
 from tests.support.scenes.changes import let_ledger_decide, show
 from tests.support.scenes.transitions import add_witness, enter_offers, next_roster, vouch

@@ -143,4 +143,5 @@ async def test_killed_while_its_operator_clears_an_alarm(mortal: Mortal, when: s
     if when == "before":
         (alarm,) = await ledger_alarms.clear(directory, 1, "looked into it")
     assert alarm["why"] == "looked into it"
+    assert reason(await mortal.ask(honest)) is None
     assert reason(await mortal.ask(committee.message(ME, committee.owner_request()))) is None

@@ -2,13 +2,16 @@
 
 from contextlib import contextmanager
 
+import pytest
+
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.legacy.epoch_lists import KIND
+from tests.support.bed.clock import Clock
 from tests.support.custodian import build_committee
 from tests.support.scenes.changes import let_ledger_decide
-from tests.support.scenes.promises import open_committee
+from tests.support.scenes.promises import FIVE, open_committee
 
 
 def open_older_committee(folder, size=3, policy=None):
@@ -38,3 +41,11 @@ def keep_back_the_list_of(monkeypatch, name):
 def list_of(committee, name):
     offers = (each for offer in committee.nodes[name].changes.offers for each in offer())
     return next(each for each in offers if name_of(each).topic.kind == KIND)
+
+
+@pytest.fixture
+def older_five(tmp_path):
+    """ "3 of 5" custodians without a key, of which none is open yet."""
+    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    yield committee
+    committee.close()

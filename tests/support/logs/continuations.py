@@ -11,15 +11,11 @@ from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.encoding.members import write_members
-from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs, old_key
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from tests.support.bed.committee import found_committee
-from tests.support.ceremonies import certificate_of
-from tests.support.renewing import renew
 from tests.support.scenes.changes import owners_change, signed_statements
 from tests.support.scenes.restoring import all_say
 from tests.support.scenes.transitions import (
@@ -27,8 +23,6 @@ from tests.support.scenes.transitions import (
     approve,
     asked,
     continue_log,
-    enter_offers,
-    knowing_decided,
     serving,
     vouch,
     withhold_decisions,
@@ -102,16 +96,6 @@ def continue_with(committee, changes, *, entered=True):
     assert not vouch(committee)
 
 
-def import_in_fork(c, fork, stolen, entry):
-    roster, now = c.roster, int(c.clock())
-    for name, identity in stolen.items():
-        body = write_members(OldEpochs(name, roster.digest, (entry,)))
-        change = Bulletin(roster.cluster, KIND, 1, now, now + 1, body, cluster_id=roster.cluster_id)
-        fork.enter(sign_bulletin(change, [identity]))
-    vouch(c, ["ch-1"], keys=stolen, log=fork)
-    assert c.nodes["ch-1"].changes.has(IMPORTED)
-
-
 def bring_back(c, disk):
     """Continue the real log, with the disk on which ch-1 has read the fork."""
     c.close()
@@ -150,19 +134,3 @@ def continue_real_log(c, real, monkeypatch, name="ch-1"):
     vouch(c)
     assert name in serving(c)
     return node
-
-
-def false_lists(c, number, digest=""):
-    """An import that calls this epoch erased. The attacker takes each key after the one before it is replaced."""
-    first, now, lists = c.roster, int(c.clock()), []
-    entry = f"key-1/{number}/{digest or certificate_of(c, 'key-1', number)[1].digest}"
-    for name in c.ids:
-        body = write_members(OldEpochs(name, first.digest, (entry,)))
-        change = Bulletin(first.cluster, KIND, 1, now, now + 1, body, cluster_id=first.cluster_id)
-        lists.append(sign_bulletin(change, [c.nodes[name].identity]))
-        renew(c, name)
-        c.ledger.enter(c.roster_envelope)
-        enter_offers(c, name)
-        assert not vouch(c)
-        assert knowing_decided(c, c.roster_envelope) == set(c.ids)
-    return lists

@@ -8,7 +8,7 @@ from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import Operator, sign_roster
 from tests.support.bed.committee import found_committee
-from tests.support.custodian import build_committee, new_roster
+from tests.support.custodian import new_roster
 from tests.support.renewing import NEXT, copied, open_copy, prepared
 from tests.support.scenes.changes import owners_change, show
 from tests.support.scenes.restoring import enrol
@@ -30,13 +30,6 @@ CORRUPT, DECEIVED = ("is-1", "jp-1"), ("ch-1", "ch-2")
 def three(tmp_path):
     committee = found_committee(tmp_path, clock=Clock())
     committee.open_all()
-    yield committee
-    committee.close()
-
-
-@pytest.fixture
-def older_five(tmp_path):
-    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
     yield committee
     committee.close()
 
