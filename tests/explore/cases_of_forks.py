@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.decide.release.rights import Rights
+from keyquorum_custodian.decide.transitions import retained_changes as retained
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.transitions.kept import Kept
@@ -21,18 +22,21 @@ DEFENCES = {
     "only a decided change ends it": (
         "ciphers", UNDONE, Sources._of_ledger, "settled = log.decided_size", "settled = MAX_INTEGER", ONCE
     ),
-    "only a later change ends it": ("ciphers", UNDONE, Kept._is_new, "issued_at > since", "issued_at > 0", ONCE),
+    "only a later change ends it": (
+        "ciphers", UNDONE, retained._is_newer, "issued_at > retained.since", "issued_at > 0", ONCE
+    ),
     "a later change does end it": (
-        "ciphers", STUCK, Kept._is_new, "issued_at > since", "issued_at < 0", "3, continue"
+        "ciphers", STUCK, retained._is_newer, "issued_at > retained.since", "issued_at < 0", "3, continue"
     ),
     "the log can have it again": (
-        "ciphers", STUCK, Kept._supersedes, "index <= change.index", "False", "3, continue, offer, 1"
+        "ciphers", STUCK, retained.supersedes, "index <= change.index", "False", "3, continue, offer, 1"
     ),
     "only a higher epoch ends a certificate": (
-        "certificates", UNDONE, Kept._is_new, "epoch > peek", "epoch != peek", "make epoch 4, continue, sign"
+        "certificates", UNDONE, retained._is_newer, "epoch > peek", "epoch != peek", "make epoch 4, continue, sign"
     ),
     "only a later time ends a time": (
-        "unlisted_grants", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False", "grant later, continue, sign"
+        "unlisted_grants", UNDONE, retained.supersedes, "if is_grant_time(lost)", "if False",
+        "grant later, continue, sign"
     ),
     "a lost first push ends older grants": (
         "unlisted_grants", UNDONE, Rights._check_grant, "view.entry(topic)", "view.log.newest(topic)",
@@ -46,17 +50,20 @@ DEFENCES = {
         "services", UNDONE, Rights._check_service, "view.has(cleared(*named))", "False", "withdraw, continue, sign"
     ),
     "only a refusal ends a refusal": (
-        "approvals", UNDONE, Kept._supersedes, "if kept.means.startswith(REFUSED)", "if False", "refuse, continue, sign"
+        "approvals", UNDONE, retained.supersedes,
+        "if lost.means.startswith(REFUSED)", "if False", "refuse, continue, sign"
     ),
-    "only an erasure ends an erasure": ("erasures", UNDONE, Kept._supersedes, "== DESTROYED:", "== 0:", ONCE),
+    "only an erasure ends an erasure": ("erasures", UNDONE, retained.supersedes, "== DESTROYED:", "== 0:", ONCE),
     "another change can set the same mark": (
-        "transfers", STUCK, Kept._supersedes, "change.means == kept.means", "False", "accept, wait, continue, wait"
+        "transfers", STUCK, retained.supersedes, "change.means == lost.means", "False", "accept, wait, continue, wait"
     ),
     "only a list with its entries ends a revocation": (
-        "revocations", UNDONE, Kept._supersedes, "if tag == _REVOKED", "if False", "revoke alice, continue, revoke bob"
+        "revocations", UNDONE, Kept._is_superseded,
+        "if retained.tag == REVOCATIONS_TAG", "if False", "revoke alice, continue, revoke bob"
     ),
     "each lost log counts": (
-        "revocations", UNDONE, Kept._load, ".append((change, number(since)))", "[:] = [(change, number(since))]",
+        "revocations", UNDONE, Kept._load,
+        "self._kept.setdefault(str(tag), [])", "self._kept[str(tag)] = []; self._kept[str(tag)]",
         "revoke alice, continue, revoke bob, continue",
     ),
     "documents restrict from the approval on": (

@@ -18,40 +18,40 @@ RENEWED, REPLACED = WITNESSED.then("renew a"), FIVE.then("replace a")
 
 CLAUSES = {
     "the whole rule": (GROWN, "needed |= absent", "pass"),
-    "the old voters can decide": (REPLACED, "if self.trust.decides({*held, *absent}):", "if False:"),
+    "the old voters can decide": (REPLACED, "if old.trust.decides({*held, *absent}):", "if False:"),
     "absent custodians cosign the fork": (REPLACED, "{*held, *absent}", "held"),
     "replaced keys are stolen": (FIVE.then("remove a"), "{*stolen, *corrupt}", "set(corrupt)"),
     "the witnesses follow the fork": (RENEWED, "if absent & stolen and", "if False and"),
-    "only the newest keys cosign": (RENEWED, "each.witness_key not in heard", "each.id not in cosigned"),
+    "only the newest keys cosign": (RENEWED, "custodian.witness_key not in heard", "custodian.id not in cosigned"),
     "only the newest keys confirm": (
         RAISED,
-        "word(found, custodian.identity)",
-        "word(found, voters.roster.custodian(custodian.id).identity)",
+        "declaration(earlier.change, custodian.identity)",
+        "declaration(earlier.change, earlier.voters.roster.custodian(custodian.id).identity)",
     ),
     "a reader with new keys waits": (
         FIVE_WITNESSED.then("renew a + lower"),
-        "reader in self.custodians - stolen",
+        "observer in old.custodians - stolen",
         "True",
     ),
     "a later removal counts": (
         FIVE_WITNESSED.then("renew a, remove b"),
-        "stolen |= voters.replaced_in(self._roster)",
+        "stolen |= voters.replaced_in(me.roster)",
         "pass",
     ),
     "earlier rosters count": (
         WITNESSED.then("add + add, remove a"),
-        "self._counted_by(custodian, leaf, earlier)",
-        "earlier",
+        "_voters_still_counted_by(custodian, entry, old_voters, me, log)",
+        "(old.voters for old in old_voters)",
     ),
     "a newcomer believes no single confirmation": (
         WITNESSED.then("add + add + add + raise"),
-        "if self._me not in self._remaining(each)",
-        "if False",
+        "if me.id not in remaining_voters(voters, me, log))",
+        "if False)",
     ),
     "the id is enough": (
         WITNESSED.then("add + add + raise, renew a"),
-        "and custodian.id in voters.custodians",
-        "and custodian.id in self._remaining(voters)",
+        "and custodian.id in earlier.voters.custodians",
+        "and custodian.id in remaining_voters(earlier.voters, me, log)",
     ),
 }
 """For each clause: a chain that needs it, its source, and the text that removes it."""

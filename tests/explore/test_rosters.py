@@ -52,12 +52,12 @@ OTHER_CHECKS = {
     "only_adds": "a test below; a late custodian has the same history as the others, but a replaced roster",
     "voters.roster.log_key": "a test below; witnesses would decide changes in a log that has ended",
     "voters.roster.version": "a test below; a removed custodian would decide further rosters",
-    "_present.introduce": "a reset disk keeps its keys: ASK_CUSTODIANS and ASK_WITNESSES in test_ledger_model.py",
+    "_know_every_commit": "a reset disk keeps its keys: ASK_CUSTODIANS and ASK_WITNESSES in test_ledger_model.py",
     "not served_before": "a newcomer with an old roster would skip the check above: test_roster_decisions.py",
-    "_present.trust.decides": "a roster that only its predecessor's voters have cosigned would count as decided",
-    "trust.decides(remaining)": "keeps what witnesses decided with a custodian that has stopped since",
-    "could_deceive": "an attacker that later gets a quorum of an earlier roster: test_moving_attacker.py",
-    "peek_roster(leaf.content).log_key": "a newcomer would not need every custodian for a continuation",
+    "installed.trust.decides": "a roster that only its predecessor's voters have cosigned would count as decided",
+    "trust.decides(change.remaining)": "keeps what witnesses decided with a custodian that has stopped since",
+    "how_to_deceive": "an attacker that later gets a quorum of an earlier roster: test_moving_attacker.py",
+    "committed.log_key": "a newcomer would not need every custodian for a continuation",
 }
 """The checks without which this search finds no attack, each with what it guards against."""
 

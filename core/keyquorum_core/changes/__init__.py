@@ -14,7 +14,6 @@
 - ``operators_lists``: the rules for the lists that set those marks
 - ``waiting``: changes that take effect only after a waiting period
 - ``transfers``: how an owner's name passes to an heir
-- ``voters``: who decides the next roster
 - ``decided``: a custodian's word that a roster is decided
 - ``statement``: what a custodian signs about its state
 - ``agreement``: what follows from the statements of several custodians

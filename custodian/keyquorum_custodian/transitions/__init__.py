@@ -1,9 +1,11 @@
-"""How a custodian goes from one roster or log to the next, once the ledger decides what is in force.
+"""Carries out a custodian's move from one roster or log to the next.
 
-- ``continuation``: checks that a new log continues the one that this custodian followed
-- ``kept``: the restrictions that a new log has lost
-- ``decisions``: which leaves are decided, by the voters of the roster in force at each
-- ``confirmations``: custodians' word that a roster is decided, for those that join later
+The rules are pure functions in ``decide.transitions``. These modules give them facts, and act on their verdicts.
+
+- ``decisions``: commits entries across rosters, and moves the decision time
+- ``confirmations``: signs this custodian's declaration that a roster is committed, for custodians that join later
+- ``continuation``: compares a successor ledger with the log that this custodian has followed
+- ``kept``: stores the restrictions that a successor ledger has lost
 - ``rosters``: offers the installed roster to the ledger, and installs a newer one from it
 - ``requests``: asks this custodian's admin
 """

@@ -1,30 +1,19 @@
-"""Custodians' word in the ledger that a roster is decided (docs/spec/ledger.md, "New rosters")."""
+"""Signs this custodian's declaration that a roster is committed (docs/spec/ledger.md, "New rosters", rule 7)."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from keyquorum_core.changes.decided import Decided
-from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_custodian.decide.transitions import roster_rules
 from keyquorum_custodian.ledger.changes import Changes
-
-__all__ = ["Confirmations", "is_confirmed"]
-
-
-def is_confirmed(leaf: InForce, changes: Changes, installed: Roster, cosigned: Collection[str]) -> bool:
-    """Whether a quorum of the ``installed`` roster has said that a roster's ``leaf`` is decided, and has ``cosigned``
-    it in this log. Raises ``STORAGE``."""
-    # The keys of earlier rosters may be stolen, and fewer than a quorum may all be corrupt.
-    said = {each.id for each in installed.custodians if changes.has(changes.word(leaf, each.identity).topic)}
-    # A word also fits a fork that has the same changes, and other releases.
-    return installed.quorum_of().is_qualified(said.intersection(cosigned))
 
 
 class Confirmations:
-    """Offers this custodian's word. ``roster`` is the installed one. Used from the keystore's thread."""
+    """``roster`` is the installed one. Used from the keystore's thread."""
 
     def __init__(self, roster: Roster, changes: Changes, identity: Identity, clock: Callable[[], float]) -> None:
         self._roster = roster
@@ -34,19 +23,19 @@ class Confirmations:
         self._signed: tuple[Decided, bytes] | None = None
 
     def offers(self) -> list[bytes]:
-        """The word for the newest decided roster, until the ledger has it. Raises ``STORAGE``."""
-        leaf = self._changes.at(ROSTER.tag, self._changes.decided_size)  # decided in this log
-        newest, me = self._changes.roster, self._identity.public
-        # Version 1 has no earlier voters.
-        if leaf is None or newest is None or ROSTER.read(leaf) == 1:
+        """Return the declaration for the newest committed roster, until the ledger has it. Raises ``STORAGE``."""
+        committed = self._changes.at(ROSTER.tag, self._changes.decided_size)
+        newest = self._changes.roster
+        # Version 1 has no earlier voters, so no newcomer needs a declaration for it.
+        if committed is None or newest is None or ROSTER.read(committed) == 1:
             return []
-        said = self._changes.word(leaf, me)
-        # Each content enters only once, so it must not come while the ledger's roster lacks these keys.
-        if self._changes.has(said.topic) or all(each.identity != me for each in newest.custodians):
+        me = self._identity.public
+        declaration = self._changes.word(committed, me)
+        # Each content enters the ledger only once, so it must not come while the ledger's roster lacks these keys.
+        if self._changes.has(declaration.topic) or all(custodian.identity != me for custodian in newest.custodians):
             return []
-        if self._signed is None or self._signed[0] != said:
-            # Witnesses can decide a continuation's leaf in the old log. Only the new log shows who has followed it.
-            if peek_roster(leaf.content).log_key != self._roster.log_key:  # check
+        if self._signed is None or self._signed[0] != declaration:
+            if roster_rules.rule_7_why_not_declared(peek_roster(committed.content), self._roster):
                 return []
-            self._signed = said, said.sign(self._identity, newest, int(self._clock()))
+            self._signed = declaration, declaration.sign(self._identity, newest, int(self._clock()))
         return [self._signed[1]]

@@ -1,26 +1,21 @@
-"""Checks that a new log continues the one that this custodian followed (docs/spec/ledger.md, "Successor ledgers").
+"""Compares a successor ledger with the log that this custodian has followed, and accepts or refuses it.
 
-The coordinator writes a continuation alone, and the operators sign only its keys. Only custodians know what the old log
-had. So each one compares, and cosigns nothing until the new log agrees or its own operator approves the difference.
-No approval covers a change that this custodian knows to be decided.
+The rules are in :mod:`keyquorum_custodian.decide.transitions.successor_ledgers`.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections import Counter
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Final, NoReturn
 
-from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.topics import ROSTER, Topic
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import Continuation
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import peek_roster
+from keyquorum_custodian.decide.transitions import successor_ledgers as rules
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
@@ -49,13 +44,14 @@ WHERE log <> ? AND accepted > 0 ORDER BY accepted DESC
 """
 _ACCEPT: Final = "UPDATE accepted_logs SET accepted = 1 + (SELECT max(accepted) FROM accepted_logs) WHERE log = ?"
 _FORGET: Final = "DELETE FROM change_topics WHERE log = ? AND leaf_index < ? AND tag <> ?"
-_NAMED: Final = 20
 _DIFFERS: Final = "the new ledger does not continue what this custodian knows of the old one"
-_LACKS_DECIDED: Final = "it does not begin with the committed changes of the old ledger"
-_OLD_ORIGIN: Final = "it has the origin of an earlier ledger, so the next one needs an unused --origin"
 _CONTINUE_AGAIN: Final = (
     "No approval helps. If this lasts, keep this custodian in the roster, and have the coordinator's admin run:"
     " keyquorum-coordinator ledger continue --anyway --from-custodians"
+)
+_ADVICE: Final = (
+    "Ask the cluster's operators why. If you approve, this custodian keeps the old checkpoint as evidence, and the"
+    " restrictions that it has read."
 )
 
 
@@ -95,8 +91,8 @@ class NewLog:
         """The last roster that was decided before this log. A log in between may have decided none."""
         for log, decided in self._keystore.select(_DECIDED, self._changes.log):
             earlier = Changes(self._keystore, str(log), self._changes.cluster_id)
-            if (found := earlier.at(ROSTER.tag, number(decided))) is not None:
-                return found
+            if (roster := earlier.at(ROSTER.tag, number(decided))) is not None:
+                return roster
         return None
 
     def begins_with(self, leaf: bytes) -> None:
@@ -113,31 +109,36 @@ class NewLog:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED, "this custodian has not read the new ledger's first entry yet"
             )
-        # A cosignature names the origin, but not the log's keys. It would also count in a fork of the earlier log.
-        if self._has_old_origin():  # check
-            self._refuse(_OLD_ORIGIN)
-        # An earlier log has decided a roster already, so it would go on without the custodians that refuse it.
-        if self._was_left:  # check
-            self._refuse(_OLD_ORIGIN)
-        # Callers were told that these changes are in force. A new log needs the cosignature of every remaining
-        # custodian, so this refusal also protects those that have missed the decision.
-        if not self._changes.has_earlier_decisions():  # check
-            self._refuse(_LACKS_DECIDED)
-        missing = [digest for _, digest in self._kept.lost()]
-        end = self._compare_end(blob(first), self.earlier)
-        self._problems = end + self._compare_changes(self.earlier, missing) + self._unread(self.earlier)
-        evidence = hashlib.sha256(self.earlier.log.encode() + blob(first)).digest()
+        if reason := rules.why_no_approval_helps(
+            has_old_origin=self._has_old_origin(),
+            was_left=self._was_left,
+            has_committed_changes=self._changes.has_earlier_decisions(),
+        ):
+            self._refuse(reason)
+        earlier = self.earlier
+        checkpoint = self._store.newest(earlier.log)
+        accepted = None if checkpoint is None else (checkpoint.size, checkpoint.root)
+        missing = {digest: name_of(earlier.content(digest)).topic for _, digest in self._kept.lost()}
+        start = rules.how_the_start_differs(blob(first), earlier.log, accepted)
+        self._problems = start + rules.how_the_changes_differ(
+            missing, has_same_order=self._changes.knows(earlier.history)
+        )
+        # Without a roster, the old log has committed nothing yet, or this custodian was restored.
+        if checkpoint is not None and earlier.roster is not None:
+            ((read,),) = self._keystore.select("SELECT leaves FROM ledger_reading WHERE log = ?", earlier.log)
+            self._problems += rules.what_was_not_read(read=number(read), accepted=checkpoint.size)
+        evidence = hashlib.sha256(earlier.log.encode() + blob(first)).digest()
         about = self._changes.log, evidence.hex(), *self._problems, *missing
         if self._problems and not self._requests.approved(about, [*self._problems, _ADVICE]):
             # An honest coordinator enters an alarm for the first reason. Missing changes may still be on their way.
             raise RefusedError(
-                Reason.LEDGER_ROLLBACK if end else Reason.LEDGER_UNWITNESSED,
+                Reason.LEDGER_ROLLBACK if start else Reason.LEDGER_UNWITNESSED,
                 _DIFFERS,
                 actual="; ".join(self._problems[:2]),
                 next_step=f"This custodian's admin must decide: keyquorum-custodian approve {self._requests.open}",
-                details={"alarm": ROLLBACK, "evidence": evidence.hex()} if end else {},
+                details={"alarm": ROLLBACK, "evidence": evidence.hex()} if start else {},
             )
-        self._accept(self.earlier, evidence)
+        self._accept(earlier, evidence)
 
     def _has_old_origin(self) -> bool:
         own = self._changes.installed
@@ -155,65 +156,12 @@ class NewLog:
             return self._kept.warnings(int(self._clock()))
         if not self._problems:
             return [NOT_READ, *self._kept.warnings(int(self._clock()))]
-        if self._problems[0] in (_LACKS_DECIDED, _OLD_ORIGIN):
+        if self._problems[0] in (rules.LACKS_COMMITTED, rules.OLD_ORIGIN):
             return [f"{REFUSED}: {self._problems[0]}. {_CONTINUE_AGAIN}"]
         return [
             f"{REFUSED}: {self._problems[0]}. This custodian cosigns and releases nothing until you"
             f" approve request {self._requests.open}; see docs/guides/coordinator/ledger.md."
         ]
-
-    def _compare_end(self, first: bytes, earlier: Changes) -> list[str]:
-        own, leaf = self._store.newest(earlier.log), None
-        with suppress(KeyquorumError):
-            leaf = Continuation.parse(first)
-        # Otherwise a coordinator could begin anew, or continue a log that had less in it.
-        if own is None or leaf is None or leaf.keys_sha256 != earlier.log:  # check
-            return ["its first entry does not name the ledger that this custodian followed"]
-        # Otherwise releases would vanish, and readers would be told that nothing is missing.
-        if leaf.size < own.size:  # check
-            return [f"it continues after {leaf.size} entries, but this custodian has accepted {own.size}"]
-        # A fork that is padded to a larger size would hide them too.
-        if leaf.size > own.size:  # check
-            return [f"it continues after {leaf.size} entries; this custodian has {own.size}, and cannot compare them"]
-        if leaf.root_sha256 != own.root.hex():  # check
-            return [f"it continues another history of {own.size} entries than this custodian has accepted"]
-        return []
-
-    def _compare_changes(self, earlier: Changes, missing: list[str]) -> list[str]:
-        # A custodian that is lost may have known that these were decided.
-        problems = _lacking({digest: name_of(earlier.content(digest)).topic for digest in missing})
-        if missing:
-            problems.append(
-                "the signers must repeat what it lacks. Otherwise their next change builds on the older value, and can"
-                " bring back a removed member or right"
-            )
-            problems.append(
-                "tell the signers before you approve. A custodian keeps only the changes that it has read, so what was"
-                " revoked can work again until they repeat them"
-            )
-        if any(name_of(earlier.content(digest)).topic.kind == KEY for digest in missing):
-            problems.append(
-                "it lacks an epoch. If that epoch was ever active, data under it cannot be read after an approval"
-            )
-        # A restriction is in force before it is decided. What it has cancelled could be put in front of it.
-        if not self._changes.knows(earlier.history):  # check
-            problems.append(
-                "it lacks changes or has them in another order, which can undo a revocation or cancellation"
-            )
-        return problems
-
-    def _unread(self, earlier: Changes) -> list[str]:
-        own = self._store.newest(earlier.log)
-        if own is None or earlier.roster is None:  # the ledger decided nothing yet, or this custodian was restored
-            return []
-        ((read,),) = self._keystore.select("SELECT leaves FROM ledger_reading WHERE log = ?", earlier.log)
-        # The coordinator could withhold a change, and then continue a checkpoint that has it.
-        if number(read) < own.size:  # check
-            count = own.size - number(read)
-            return [
-                f"this custodian has not read the last {count} entries of the old ledger, so changes may be missing"
-            ]
-        return []
 
     def _accept(self, earlier: Changes, evidence: bytes) -> None:
         now, known, shown = int(self._clock()), self._store.newest(earlier.log), self._store.newest(self._changes.log)
@@ -238,29 +186,9 @@ class NewLog:
             # A thief of earlier operators' keys could sign a roster that names this custodian.
             if self._keystore.roster_payload(leaf.digest) is None:
                 continue
-            if any(each.identity == me for each in peek_roster(leaf.content).custodians):
+            if any(custodian.identity == me for custodian in peek_roster(leaf.content).custodians):
                 first = leaf.index
                 break
         # The keys of earlier rosters may be stolen. What they have signed would restrict for good.
         with self._keystore.transaction():
             self._keystore.change(_FORGET, earlier.log, first, ROSTER.tag)
-
-
-def _lacking(missing: Mapping[str, Topic]) -> list[str]:
-    """Lines about the changes with these digests. Each kind of change is named."""
-    # The coordinator could hide the operators' changes behind those of an invented owner.
-    counts, lines = Counter(each.kind for each in missing.values()), []
-    ordered = sorted(missing.items(), key=lambda each: (each[1].owner is not None, counts[each[1].kind]))
-    for digest, topic in ordered[:_NAMED]:
-        whose = f" (owner {topic.owner.fingerprint[:16]})" if topic.owner else ""
-        lines.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}{whose}")
-    if others := Counter(topic.kind for _, topic in ordered[_NAMED:]):
-        kinds = ", ".join(f"{count} of {kind}" for kind, count in others.items())
-        lines.append(f"it lacks {others.total()} more changes, so tell all owners and operators: {kinds}")
-    return lines
-
-
-_ADVICE: Final = (
-    "Ask the cluster's operators why. If you approve, this custodian keeps the old checkpoint as evidence, and the"
-    " restrictions that it has read."
-)

@@ -1,39 +1,42 @@
-"""The restrictions that a custodian keeps after its admin has approved a new log that lacks undecided changes.
+"""Stores the restrictions that a custodian retains after its admin has approved a new log that lacks pending changes.
 
-The custodian offers these changes to the new log. But the coordinator may not enter them, or they may be void there. So
-each restricts beside the log's own change of its topic, until the log supersedes it. A request needs both to allow it.
-A kept change never decides whether a change is valid, and it grants nothing, because it is never decided.
+The custodian offers these changes to the new log, but the coordinator may not enter them, or they may be rejected
+there. :mod:`keyquorum_custodian.decide.transitions.retained_changes` says how long each of them applies. A retained
+change never decides whether another change is valid.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import Final
 
 from keyquorum_core.cache import Cache
-from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import decided, handover, owners, waiting
-from keyquorum_core.changes.approvals import REFUSED, REPLACED, Approval, ApprovalRequest
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.cancellations import COMPLETED
 from keyquorum_core.changes.delegations import Delegations
-from keyquorum_core.changes.epochs import CATALOGUE, EPOCH, ERASED, ERASURE, Erasure
+from keyquorum_core.changes.epochs import CATALOGUE, EPOCH, ERASED
 from keyquorum_core.changes.operators_lists import lists_revoking_more
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER, Topic
-from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.legacy import epoch_lists
-from keyquorum_core.operators.bulletin import CHANGE_TYPE, peek_bulletin
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND
-from keyquorum_core.revocations import NOTHING, REVOCATIONS, check_follows
+from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.decide.transitions.retained_changes import (
+    REVOCATIONS_TAG,
+    Recollection,
+    RetainedChange,
+    has_all_revocations,
+    is_grant_time,
+    kind_of,
+    supersedes,
+)
 from keyquorum_custodian.keystore.database import number
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 
@@ -58,8 +61,9 @@ _CAME_BEFORE: Final = """
 SELECT 1 FROM ledger_reading CROSS JOIN changes AS one USING (log) CROSS JOIN changes AS other USING (log)
 WHERE one.digest = ? AND other.digest = ? AND one.leaf_index < other.leaf_index AND log <> ?
 """
+_IN_ANOTHER_LOG: Final = "SELECT 1 FROM changes WHERE digest = ? AND log <> ?"
+_FORGET: Final = "DELETE FROM kept_changes WHERE tag = ? AND digest = ?"
 _KEEP: Final = "INSERT OR IGNORE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
-_REVOKED: Final = Topic(REVOCATIONS.name).tag
 _POLICY: Final = Topic(POLICY_KIND).tag
 _OFFERED: Final = 16
 _LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.KIND
@@ -71,28 +75,12 @@ _UNREPEATABLE_SECONDS: Final = 30 * 86400
 """The warning about those ends after this time."""
 
 
-def _is_time(mark: InForce) -> bool:
-    """Whether this is an owner's mark ``granted``."""
-    if not mark.means.isdecimal() or len(mark.means) > len(str(MAX_INTEGER)):  # a digest can have only digits
-        return False
-    return _kind(mark) == owners.DataSetValue.KIND
-
-
-def _type(change: InForce) -> str:
-    return peek_type(change.content, "change", len(change.content))
-
-
-def _kind(change: InForce) -> str:
-    """Empty for a roster or a certificate."""
-    return peek_bulletin(change.content).kind if _type(change) == CHANGE_TYPE else ""
-
-
 def _restricts_list(tag: str, mark: InForce, in_log: InForce) -> bool:
     """Whether this mark of an owner's lost list ends anything that the list in the log allows."""
-    lost, present = (owners.KINDS[_kind(mark)].of(each.content) for each in (mark, in_log))
+    lost, present = (owners.KINDS[kind_of(mark)].of(each.content) for each in (mark, in_log))
     if isinstance(lost, owners.DataSetValue):
         # These two marks end grants of release 0.2, which are in no list. Such a grant needs its data set's digest.
-        if _is_time(mark):
+        if is_grant_time(mark):
             return lost.digest == in_log.means
         if tag == owners.replaced(lost.identity, lost.owner, lost.name).tag:
             return True
@@ -106,8 +94,8 @@ class Kept:
         self._keystore = keystore
         self._changes = changes
         self._earlier = earlier
-        self._kept: dict[str, list[tuple[InForce, int]]] = {}
-        """By tag: each kept change, and when the admin approved its loss."""
+        self._kept: dict[str, list[RetainedChange]] = {}
+        """The retained changes of each tag, in the order in which they were lost."""
         self._covered: Cache[tuple[str, str, str], bool] = Cache(64)
         self._own: dict[str, bool] = {}
         """By digest: whether a policy names this custodian."""
@@ -128,14 +116,15 @@ class Kept:
         if (earlier := self._earlier) is None:
             return
         # The times also give the order of the continuations.
-        now = max([now, *(since + 1 for kept in self._kept.values() for _, since in kept)])
+        now = max([now, *(retained.since + 1 for kept in self._kept.values() for retained in kept)])
         with self._keystore.transaction():
             for tag, kept in self._kept.items():
                 still = self._still_kept(earlier, tag, earlier.decided_size)
                 # Otherwise it would come back if the new log lacks the change that has superseded it.
                 # But a notice must still stop an erasure that comes later.
-                for change in (each for each, _ in kept if each not in still and _kind(each) != owners.Notice.KIND):
-                    self._keystore.change("DELETE FROM kept_changes WHERE tag = ? AND digest = ?", tag, change.digest)
+                for change in (retained.change for retained in kept):
+                    if change not in still and kind_of(change) != owners.Notice.KIND:
+                        self._keystore.change(_FORGET, tag, change.digest)
             lookups: list[tuple[str, int | str]] = [(_LAST_OF_TOPICS, index) for index, _ in self.lost()]
             # If a change is lost, another one can be valid but set fewer marks, like the last word for a transfer.
             if lookups:
@@ -155,7 +144,7 @@ class Kept:
         """Enough lost lists to have all their entries. The last one could be a lift that is never decided."""
         lists = earlier.all_of(Topic(REVOCATIONS.name))
         lost = [each for each in reversed(lists) if self._changes.index_of(each.digest) is None]
-        return [(_REVOKED, each) for each in lists_revoking_more(lost)]
+        return [(REVOCATIONS_TAG, each) for each in lists_revoking_more(lost)]
 
     def _lost_policy(self, earlier: Changes) -> list[tuple[str, InForce]]:
         """This custodian's last policy, if it is lost. The topic's last change could be a bundle for others."""
@@ -191,12 +180,12 @@ class Kept:
     def warnings(self, now: int) -> list[str]:
         """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
         kept = {
-            change.digest
+            retained.change.digest
             for tag, changes in self._kept.items()
-            for change, since in changes
-            if change in self._changes.kept(tag, MAX_INTEGER)
-            and (now < since + _UNREPEATABLE_SECONDS or _kind(change) not in _UNREPEATABLE)
-            and not self._is_spent(tag, change, now)
+            for retained in changes
+            if retained.change in self._changes.kept(tag, MAX_INTEGER)
+            and (now < retained.since + _UNREPEATABLE_SECONDS or kind_of(retained.change) not in _UNREPEATABLE)
+            and not self._is_spent(tag, retained.change, now)
         }
         if not kept:
             return []
@@ -209,7 +198,7 @@ class Kept:
     def _is_spent(self, tag: str, kept: InForce, now: int) -> bool:
         """Whether a custodian without this kept change would allow nothing more. No signer may be able to set such a
         mark again, so a warning about it would never end."""
-        kind, own = _kind(kept), name_of(kept.content).topic.tag
+        kind, own = kind_of(kept), name_of(kept.content).topic.tag
         if kind == Approval.KIND:
             both = (each for each in (kept, self._changes.at(tag, MAX_INTEGER)) if each is not None)
             approvals = (Approval.of(each.content) for each in both)
@@ -230,88 +219,32 @@ class Kept:
         self._kept = {}
         for tag, digest, means, content, since in self._keystore.select("SELECT * FROM kept_changes ORDER BY since"):
             change = InForce(str(digest), str(means), 0, partial(self._changes.content, str(content)))
-            self._kept.setdefault(str(tag), []).append((change, number(since)))
+            self._kept.setdefault(str(tag), []).append(RetainedChange(str(tag), change, number(since)))
         self._changes.lost_depth = max(map(len, self._kept.values()), default=0)
 
     def _still_kept(self, log: Changes, tag: str, size: int) -> list[InForce]:
         still = []
-        for kept, since in self._kept.get(tag, ()):
-            in_log = self._rival(log, tag, size, kept)
-            if in_log is None or not self._supersedes(log, tag, in_log, kept, since):
-                still.append(kept)
+        for retained in self._kept.get(tag, ()):
+            in_log = self._rival(log, tag, size, retained.change)
+            if in_log is None or not self._is_superseded(retained, in_log, log):
+                still.append(retained.change)
         return still
 
-    def _supersedes(self, log: Changes, tag: str, change: InForce, kept: InForce, since: int) -> bool:
-        """Whether this change of the log ends the one that is kept under its tag."""
-        if tag == _REVOKED:
-            if (key := (log.log, change.digest, kept.digest)) not in self._covered:
-                self._covered[key] = self._has_entries(log, change, kept, since)
+    def _is_superseded(self, retained: RetainedChange, change: InForce, log: Changes) -> bool:
+        memory = Recollection(
+            is_in_another_log=lambda digest: bool(self._keystore.select(_IN_ANOTHER_LOG, digest, log.log)),
+            came_before=lambda first, second: bool(self._keystore.select(_CAME_BEFORE, first, second, log.log)),
+            epoch_state=self._epoch_state,
+        )
+        if retained.tag == REVOCATIONS_TAG:
+            if (key := (log.log, change.digest, retained.change.digest)) not in self._covered:
+                self._covered[key] = has_all_revocations(change, retained, log, memory)
             return self._covered[key]
-        # A mark with a later time ends more, whenever its change was signed.
-        if _is_time(kept):
-            return int(change.means) >= int(kept.means)
-        # The new log takes an approval whose refusal it lacks. A refusal is for good.
-        if kept.means.startswith(REFUSED):
-            return change.means.startswith(REFUSED)
-        # The new log takes notices for an epoch whose erasure it lacks. They do not bring the seeds back.
-        if self._erased_state(kept) == DESTROYED:
-            return change.means == ERASED
-        # The new log takes an erasure that a lost notice has made void. Clients must see if the seeds are still here.
-        if kept.means != ERASED and (state := self._erased_state(change)) is not None:
-            return state in ("", DESTROYED)
-        # The coordinator could enter the replaced approval after the one that has replaced it.
-        if kept.means.startswith(REPLACED):
-            return change.means.startswith((REPLACED, REFUSED)) or self._is_new(log, change, kept, since)
-        if (index := log.index_of(kept.digest)) is not None and index <= change.index:
-            return True
-        # Another change can set the same mark. A transfer that is complete could never be repeated.
-        # But every approval sets the same mark, also a withheld one that the kept one has made void.
-        if change.means == kept.means and name_of(kept.content).topic.tag != tag and _kind(kept) != Approval.KIND:
-            return True
-        # The coordinator could enter an older change that it has held back.
-        return self._is_new(log, change, kept, since)
+        return supersedes(change, retained, log, memory)
 
-    def _has_entries(self, log: Changes, change: InForce | None, kept: InForce, since: int) -> bool:
-        """Whether this list of revocations, or one before it, has taken over all entries of the kept one.
-
-        Operators could revoke something else, without knowing what was lost."""
-        signed = peek_bulletin(kept.content)
-        try:
-            lost = REVOCATIONS.read(signed)
-        except MalformedError:
-            lost = NOTHING
-        while change is not None:
-            if change.digest == kept.digest:
-                return True
-            if self._is_new(log, change, kept, since):
-                with suppress(MalformedError, RefusedError):
-                    check_follows(lost, new := REVOCATIONS.read(peek_bulletin(change.content)))
-                    # The coordinator could enter a withheld lift that the kept list has made void. Lists keep lifts.
-                    after = max(since, signed.issued_at)  # operators' clocks differ
-                    if all(lift.at > after for name, lift in new.lifted.items() if name in lost.revoked):
-                        return True
-            change = log.at(_REVOKED, change.index)
-        return False
-
-    def _erased_state(self, change: InForce) -> str | None:
-        """For an erasure: the epoch's state here, or empty if this custodian never had it. Otherwise None."""
-        if change.means != ERASED or _kind(change) != ERASURE:
-            return None
-        erasure = Erasure.read(peek_bulletin(change.content))
-        row = self._keystore.epoch(erasure.key_id, erasure.epoch)
+    def _epoch_state(self, key_id: str, epoch: int) -> str:
+        row = self._keystore.epoch(key_id, epoch)
         return "" if row is None else row.state
-
-    def _is_new(self, log: Changes, change: InForce, kept: InForce, since: int) -> bool:
-        # Its signer's clock could have been ahead.
-        if self._keystore.select(_CAME_BEFORE, change.digest, kept.digest, log.log):  # check
-            return False
-        if _type(change) == CHANGE_TYPE:
-            return peek_bulletin(change.content).issued_at > since
-        # The certificate of a ceremony that was given up is in no earlier log either.
-        if _type(change) == _type(kept) == CERTIFICATE_TYPE:
-            return peek_certificate(change.content).plan.epoch > peek_certificate(kept.content).plan.epoch
-        query = "SELECT 1 FROM changes WHERE digest = ? AND log <> ?"
-        return not self._keystore.select(query, change.digest, log.log)
 
     def _in_force(self) -> list[str]:
         """The log's changes that this custodian does not use fully, because it keeps another beside them."""

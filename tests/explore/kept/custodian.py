@@ -16,6 +16,7 @@ from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.decide.transitions import retained_changes
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.records import DESTROYED
@@ -43,7 +44,9 @@ def stand_in(patch) -> None:
     patch.setattr(changes, "logger", lambda: SimpleNamespace(info=lambda *_, **__: None))
     for module, name in (
         (kept, "peek_bulletin"),
-        (kept, "peek_type"),
+        (retained_changes, "peek_bulletin"),
+        (retained_changes, "peek_type"),
+        (retained_changes, "name_of"),
         (kept, "name_of"),
         (owners, "open_owners"),
         (owner_value, "_value_of"),

@@ -1,4 +1,4 @@
-"""Runs the real ``Decisions`` and ``Voters`` on one custodian's view. No other file of the search knows their insides.
+"""Runs the real rules for new rosters on one custodian's view. No other file of the search knows their insides.
 
 Roster *n* is leaf 2 *n* + 1 of every log. The leaves with even numbers stand for all other changes and releases.
 """
@@ -13,13 +13,15 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import NamedTuple
 
-from keyquorum_core.changes import handover, voters
+from keyquorum_core.changes import handover
 from keyquorum_core.changes.state import InForce
 from keyquorum_custodian.decide.replacements import have_stopped
+from keyquorum_custodian.decide.transitions import commits, roster_rules
 from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.transitions import confirmations, decisions
 from tests.explore.rosters.chains import Link, Voter
 
+_MODULES = roster_rules, commits, decisions, confirmations
 LONG_AGO, NOW = 1_800_000_000, 1_801_000_000
 """All rosters were signed, and all forks made, long ago. Only what voters still vouch for has a lasting effect."""
 
@@ -76,7 +78,7 @@ class Result(NamedTuple):
 
 def checks() -> list[str]:
     """The conditions that are marked as checks."""
-    return [ast.unparse(node.test) for each in (decisions, confirmations, voters) for node in _checks(*_source(each))]
+    return [ast.unparse(node.test) for each in _MODULES for node in _checks(*_source(each))]
 
 
 class Rules:
@@ -86,11 +88,14 @@ class Rules:
     """
 
     def __init__(self, without: str = "", *, waits_for_absent: bool = False, edit: tuple[str, str] = ("", "")) -> None:
-        modules = decisions, confirmations, voters
         if edit[0]:
-            assert sum(inspect.getsource(each).count(edit[0]) for each in modules) == 1, f"not unique: {edit[0]}"
-        code, words, counting = (_load(each, without, edit) for each in modules)
-        code["Voters"], code["is_confirmed"] = counting["Voters"], words["is_confirmed"]
+            assert sum(inspect.getsource(each).count(edit[0]) for each in _MODULES) == 1, f"not unique: {edit[0]}"
+        rules, committing, code, words = (_load(each, without, edit) for each in _MODULES)
+        # Declarations can end the wait of rule 8, so a search without ``Shown.signed`` must not rely on it.
+        if not waits_for_absent:
+            rules["rule_8_why_wait"] = lambda *_: ""
+        committing["rules"] = code["roster_rules"] = words["roster_rules"] = SimpleNamespace(**rules)
+        code["commit_progress"] = committing["commit_progress"]
         code["peek_roster"] = words["peek_roster"] = lambda content: content
         code["LedgerStore"] = lambda disk: disk
         code["Requests"] = lambda disk, admin, kind: admin
@@ -98,9 +103,6 @@ class Rules:
         code["served_before"] = lambda disk, roster, me: disk.served_before
         code["has_signed_handover"] = lambda disk, topic: True  # the search forges none
         self._decisions = code["Decisions"]
-        # Words can end the wait of rule 8, so a search without ``Shown.signed`` must not rely on it.
-        if not waits_for_absent:
-            self._decisions._must_read = lambda *_: set()
         self._confirmations = words["Confirmations"]
         self.run = lru_cache(maxsize=1 << 16)(self._run)
 
@@ -169,8 +171,8 @@ class _Log:
     def at(self, _tag: str, size: int) -> InForce | None:
         return next((each for each in reversed(self._leaves) if each.index < size), None)
 
-    def after(self, _tag: str, index: int) -> InForce | None:
-        return next((each for each in self._leaves if each.index > index), None)
+    def all_of(self, _topic) -> list[InForce]:
+        return self._leaves
 
     def decided(self, topic) -> InForce | None:
         return self.at(topic.tag, self.decided_size)
@@ -187,8 +189,10 @@ class _Log:
     def word(self, roster: InForce, custodian) -> _Word:
         return _Word(self.before(roster.index + 1)[0], custodian.fingerprint)
 
-    def newest(self, word: _Word) -> bool:
-        return word in self.signed
+    def newest(self, topic):
+        if isinstance(topic, _Word):
+            return topic if topic in self.signed else None
+        return self._leaves[-1] if self._leaves else None
 
     def has(self, topic) -> bool:
         if isinstance(topic, _Word):

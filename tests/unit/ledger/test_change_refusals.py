@@ -16,7 +16,6 @@ from keyquorum_core.changes.epochs import Erasure
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
 from keyquorum_core.changes.transfers import Acceptance, Transfer
-from keyquorum_core.changes.voters import Voters
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import peek_payload, sign_many
@@ -26,6 +25,7 @@ from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.legacy.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
+from keyquorum_custodian.decide.transitions.facts import Voters
 from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST, change, listed, owned
 from scripts.vectors.cluster.make_epoch_vectors import EVERYONE, cancel, certificate, erasure
 from scripts.vectors.vector_files import NOW, identity
