@@ -148,7 +148,7 @@ lint: $(STAMP) $(PROTOC) docs
 	$(BIN)/mypy $(MEMBERS) deploy/guest deploy/images distribution examples benchmarks scripts
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/gen_protos.py --check
-	$(BIN)/python scripts/gen_sync_client.py --check
+	$(BIN)/python scripts/gen_async_client.py --check
 	$(BIN)/python -m scripts.reference --check
 	$(BIN)/mypy --cache-dir .mypy_cache/docs --disable-error-code top-level-await --disable-error-code await-not-async \
 		-c "$$(awk '/^```/ { inside = /python/; next } inside' docs/guides/owner/client.md)"

@@ -24,8 +24,8 @@ docs/guides/owner/client.md explains them.
 - ``sync``: the synchronous client
 - ``aio``: the asynchronous client
 - ``calls``: calls of Python functions on a worker, and the executor
-- ``_sync_methods``: the synchronous client's methods, generated from those of ``jobs``, ``data`` and ``admin``
-- ``_async_methods``: the same for the asynchronous client
+- ``_sync_methods``: the synchronous client's methods, which wait for the asynchronous ones
+- ``_async_methods``: the asynchronous client's methods, generated from those of the features
 - ``inbox``: an operator's inbox, for programs
 - ``migration``: moves all of an owner's data to the newest epochs
 - ``data``: encrypts data, and seals data sets

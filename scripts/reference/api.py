@@ -170,8 +170,11 @@ def _signature(name: str, function: Any) -> str:
             value = inspect.unwrap(function).__globals__.get(getattr(default, "id", ""))
             if type(value) in (int, float, str):
                 defaults[place] = ast.Constant(value)
-    start = f"{'async ' * isinstance(node, ast.AsyncFunctionDef)}def {name.rpartition('.')[2]}("
-    end = f") -> {ast.unparse(node.returns)}"
+    # The synchronous client's methods wrap asynchronous ones, so the source does not show how they return.
+    waits = function.__module__ == "keyquorum._sync_methods"
+    is_async = isinstance(node, ast.AsyncFunctionDef) and not waits
+    start = f"{'async ' * is_async}def {name.rpartition('.')[2]}("
+    end = f") -> {inspect.signature(function).return_annotation if waits else ast.unparse(node.returns)}"
     parameters = re.sub(r"(?<=[\w\]])=", " = ", ast.unparse(node.args))
     if len(start + parameters + end) <= _WIDTH:
         return start + parameters + end

@@ -193,8 +193,8 @@ def test_both_clients_have_these_methods_with_the_same_parameters() -> None:
     assert inspect.signature(keyquorum.connect).parameters == inspect.signature(keyquorum.aio.connect).parameters
 
 
-def test_the_methods_of_the_synchronous_client_are_generated_from_the_asynchronous_one() -> None:
-    script = Path(__file__).parents[3] / "scripts" / "gen_sync_client.py"
+def test_the_generated_methods_of_the_asynchronous_client_are_current() -> None:
+    script = Path(__file__).parents[3] / "scripts" / "gen_async_client.py"
     done = subprocess.run([sys.executable, script, "--check"], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
 
