@@ -17,6 +17,7 @@ In reading order:
 
 - ``views``: the states that count at one time, and the loop that asks each
 - ``documents``: which version of an operators' document is in force, and which ones restrict beside it
+- ``revocations``: which of the operators' revocations apply
 - ``rosters``: whether this custodian's roster still lets it act
 - ``collateral``: whose bundle of the vendors' revocations counts
 - ``records``: what the checks know of this custodian's own epochs, ceremonies and approvals

@@ -21,10 +21,10 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind, check_cluster_id
-from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.times import between, moment
 
-__all__ = ["Accepted", "Operators", "Pin", "Source", "Versions", "accumulated"]
+__all__ = ["Accepted", "Operators", "Pin", "Source", "Versions"]
 
 T = TypeVar("T", covariant=True)
 
@@ -295,10 +295,3 @@ class Versions:
                         self.kind.follows(last.value, each.value)
                         last = each
             self.kind.follows(last.value, new.value)
-
-
-def accumulated(accepted: Revocations, waiting: Sequence[Accepted[Revocations]], digest: str) -> Revocations:
-    """The revocations that count in every view: the accepted list, and each entry of a waiting one."""
-    for each in waiting:
-        accepted = Revocations(each.version, digest, {**accepted.revoked, **each.value.revoked}, {})
-    return accepted

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.owners.files import AddedByAdmin, Requests
 from keyquorum_custodian.decide.records import Epoch, Held, HeldEpochs, Restored
 from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.decide.release.request import Inclusion
+from keyquorum_custodian.decide.revocations import RevocationChecks
 
-__all__ = ["DataEpochs", "OldRevocations", "Own", "Withdrawals", "Witnessed"]
+__all__ = ["DataEpochs", "OldRevocations", "Own", "Witnessed"]
 
 
 class Witnessed(Protocol):
@@ -31,16 +31,6 @@ class Witnessed(Protocol):
     def require_shown(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
         """As :meth:`require_included`. This custodian has also read every leaf, a quorum has cosigned the log within
         ``max_cosignature_age``, and a deciding set within ``max_decision_age``."""
-
-
-class Withdrawals(Protocol):
-    """The operators' revocations, accumulated over all views."""
-
-    def current(self) -> Revocations:
-        """Raises an error if the accepted list is not valid now, or may be incomplete."""
-
-    def require_unlisted(self, target: str, subject: str) -> None:
-        """Needs no valid list."""
 
 
 class OldRevocations(Protocol):
@@ -63,7 +53,7 @@ class Own:
     epochs: HeldEpochs
     restored: Restored
     witness: Witnessed
-    withdrawn: Withdrawals
+    withdrawn: RevocationChecks
     requests: Requests
     added: AddedByAdmin
     quota: Quota
