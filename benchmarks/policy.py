@@ -3,13 +3,13 @@
 - ``empty_call``, the floor: Cedar decides about an empty request without policies. No decision through ``cedarpy`` can
   be faster.
 - ``whole_set``, the peer: Cedar gets all policies, already parsed, and the whole request. A decision would take this
-  long if the policy engine did not select the relevant policies and remember results.
+  long if the policy engine did not select the relevant policies.
 
 All are measured in the same rounds, and the best round counts, so that other work on the machine affects them equally.
 
 There are two sets of policies. ``controls`` has 200 policies compiled from a controls matrix. ``unsliceable`` has 200
-forbids that all concern every release, so that none can be left out: the worst case. ``first`` is a decision without
-remembered results. ``again`` is a decision about a new job that is similar to an earlier one, which is the usual case.
+forbids that all concern every release, so that none can be left out: the worst case. ``first`` is the engine's decision
+about a new job.
 """
 
 from __future__ import annotations
@@ -90,14 +90,6 @@ def request() -> Request:
     return _SITUATION.release(job, _WORKER, logged=True)
 
 
-def decide_first(engine: PolicyEngine) -> Callable[[Request], object]:
-    def call(asked: Request) -> object:
-        engine._kept.clear()
-        return engine.decide(asked)
-
-    return call
-
-
 def measure(scratch: Path) -> dict[str, object]:
     nothing = cedarpy.PolicySet.from_str("")
     no_entities = cedarpy.Entities.from_json_str("[]")
@@ -116,8 +108,7 @@ def measure(scratch: Path) -> dict[str, object]:
         cases: dict[str, Callable[[Request], object]] = {
             "empty_call_us": lambda _: cedarpy.is_authorized(bare, nothing, no_entities),
             "whole_set_us": lambda asked, whole=whole: ask(whole, asked, None),  # type: ignore[misc]
-            "first_us": decide_first(engine),
-            "again_us": engine.decide,
+            "first_us": engine.decide,
         }
         best = dict.fromkeys(cases, float("inf"))
         for _ in range(ROUNDS):
@@ -128,8 +119,7 @@ def measure(scratch: Path) -> dict[str, object]:
                     call(each)
                 best[case] = min(best[case], (time.perf_counter() - started) / CALLS * 1e6)
         figures: dict[str, object] = {case: round(value, 1) for case, value in best.items()}
-        for case in ("first", "again"):
-            figures[f"{case}_over_empty_call"] = round(best[f"{case}_us"] / best["empty_call_us"], 2)
-            figures[f"{case}_over_whole_set"] = round(best[f"{case}_us"] / best["whole_set_us"], 3)
+        figures["first_over_empty_call"] = round(best["first_us"] / best["empty_call_us"], 2)
+        figures["first_over_whole_set"] = round(best["first_us"] / best["whole_set_us"], 3)
         out[name] = figures
     return out

@@ -11,7 +11,7 @@ The coordinator and every custodian decide with their own policies. Each of them
 - ``lists``: export and sanctions lists
 - ``spelling``: normalises lists before they are signed, and finds entries that deny nothing
 - ``engine``: evaluates policies for a request
-- ``kinds``: finds requests with the same decision, for the engine's cache
+- ``kinds``: finds requests with the same decision, for the cache of dry runs
 - ``advice``: the control that denied a request
 - ``approvals``: gives policies the approvals of the people whom they name
 - ``foresight``: whether policies deny a job on every worker

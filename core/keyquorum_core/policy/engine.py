@@ -1,17 +1,13 @@
-"""Evaluates a set of policies for a request, in a few microseconds (docs/spec/policy.md).
+"""Evaluates a set of policies for a request (docs/spec/policy.md).
 
 The default is to deny. A request is permitted if at least one ``permit`` matches, no ``forbid`` matches, and no policy
 failed. Cedar ignores policies that fail. Here a failure denies the request, because the failed policy could be a
 ``forbid``.
 
-Cedar needs about a microsecond for each policy in a set. Two methods make decisions faster:
-
-- *Slices*: a policy for another classification, for example, cannot match a request. Cedar gets a set without such
-  policies. The engine chooses this set by the strings that the policies compare.
-- *Cache*: requests that the policies cannot distinguish share one decision (:mod:`~keyquorum_core.policy.kinds`).
-
-Neither changes a decision. ``tests/unit/policy/test_policy_engine.py`` compares both with Cedar's decision over all
-policies (:meth:`PolicyEngine.decide_afresh`).
+Cedar needs about a microsecond for each policy in a set, so it gets only the policies that can match the request, and
+only the values that these read. A policy for another classification, for example, is left out. No decision changes:
+``tests/unit/policy/test_policy_engine.py`` compares it with Cedar's decision over all policies
+(:meth:`PolicyEngine.decide_afresh`).
 """
 
 from __future__ import annotations
@@ -25,12 +21,11 @@ import cedarpy
 
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.policy.facts import EVERY_CLASSIFICATION, MISSING, Entity, Path, Request
-from keyquorum_core.policy.kinds import Readings
 from keyquorum_core.policy.policies import Policy, PolicySet, handle
+from keyquorum_core.policy.syntax import paths_of
 
 __all__ = ["Decision", "PolicyEngine"]
 
-_KEPT_DECISIONS: Final = 8192
 _KEPT_SLICES: Final = 1024
 _KEPT_PRINCIPALS: Final = 1024
 
@@ -91,15 +86,14 @@ class PolicyEngine:
         )
         """The classifications whose jobs need a public manifest."""
         self._digest_bytes = bytes.fromhex(bundle_digest)
-        self._readings = Readings(condition for policy in policies.policies for condition in policy.conditions)
-        self._places = _Places(self._readings.paths)
+        conditions = (condition for policy in policies.policies for condition in policy.conditions)
+        self._places = _Places({path for condition in conditions for path in paths_of(condition.expr)})
         values: dict[Path, set[str]] = {}
         for policy in policies.policies:
             for path, strings in policy.equalities.items():
                 values.setdefault(path, set()).update(strings)
         self._compared = tuple((path, frozenset(values[path])) for path in sorted(values))
         self._slices: dict[tuple[object, ...], cedarpy.PolicySet] = {}
-        self._kept: dict[tuple[object, ...], _Outcome] = {}
         self._approving = [(each, names) for each in policies.policies if (names := each.approvers)]
 
     def approvers(self, request: Request) -> frozenset[str]:
@@ -108,14 +102,7 @@ class PolicyEngine:
 
     def decide(self, request: Request) -> Decision:
         """Decide a request. This does not raise errors: a policy that fails denies the request."""
-        key = self._readings.kind(request)
-        outcome = self._kept.get(key)
-        if outcome is None:
-            outcome = self._evaluate(request)
-            if len(self._kept) >= _KEPT_DECISIONS:
-                self._kept.clear()
-            self._kept[key] = outcome
-        permitted, policies, failed = outcome
+        permitted, policies, failed = ask(self._slice(request), request, self._places)
         versions = {
             name: listing["version"]
             for name in ("export", "sanctions")
@@ -142,7 +129,7 @@ class PolicyEngine:
         )
 
     def decide_afresh(self, request: Request) -> tuple[bool, tuple[str, ...], tuple[str, ...]]:
-        """Let Cedar evaluate all policies for the whole request, without slices and cache.
+        """Let Cedar evaluate all policies for the whole request, without leaving anything out.
 
         Returns whether the request is permitted, the ids of the policies that decided, and the ids of those that
         failed.
@@ -150,9 +137,6 @@ class PolicyEngine:
         return ask(handle(self.policies.policies), request, None)
 
     # -- what a decision can depend on -------------------------------------------------------------------------------
-
-    def _evaluate(self, request: Request) -> _Outcome:
-        return ask(self._slice(request), request, self._places)
 
     def _slice(self, request: Request) -> cedarpy.PolicySet:
         """The policies that can match, judging by the strings in the request."""

@@ -1,4 +1,6 @@
-"""Finds out which requests a set of policies cannot distinguish, so that they can share a cached decision.
+"""Finds out which requests a set of policies cannot distinguish, so that dry runs can share their answers.
+
+Only the status and early advice use this. The decision about a real request always comes from Cedar.
 
 A decision only depends on the values that the policies read. Often it only depends on how these compare with the
 constants in the policies:
@@ -87,7 +89,7 @@ class Readings:
         return tuple(reading.path for reading in self._readings)
 
     def kind(self, request: Request) -> tuple[object, ...]:
-        """A key for the cache of decisions. Requests with the same key always get the same decision."""
+        """A key for a cache of answers. Requests with the same key always get the same decision."""
         return (
             request.action,
             request.principal.type,

@@ -14,6 +14,7 @@ from keyquorum_core.encoding.transcript import transcript, u64be
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.policy.engine import PolicyEngine
 from keyquorum_core.policy.facts import JobFacts, Request, owner_entity
+from keyquorum_core.policy.kinds import Readings
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.schema import ACTIONS, schema
@@ -312,31 +313,33 @@ def alike(draw: st.DrawFn) -> list[Request]:
 requests = alike().map(lambda found: found[0])
 
 
+def agrees_with_cedar(engine, asked):
+    """The engine decides as Cedar does with all policies, and requests that dry runs treat alike get one decision."""
+    readings = Readings(condition for policy in engine.policies.policies for condition in policy.conditions)
+    by_kind = {}
+    for request in asked:
+        decision, expected = engine.decide(request), engine.decide_afresh(request)
+        assert (decision.permitted, decision.policies, decision.failed) == expected
+        assert by_kind.setdefault(readings.kind(request), expected) == expected
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("condition", CONDITIONS)
 @pytest.mark.parametrize("base", [0, 1])
 def test_what_is_remembered_tells_apart_whatever_a_condition_can(condition: str, base: int) -> None:
-    """Tries every value in every place, from two starting points.
-
-    Each runs twice: first evaluated, then from the cache.
-    """
+    """Tries every value in every place, from two starting points."""
     scope = 'action == Action::"release"' if "logged" in condition or "is Worker" in condition else JOBS
     engine = p.engine(f'@id("it") permit(principal, {scope}, resource) when {{ {condition} }};')
     one = {name: values[base % len(values)] for name, values in VARIED.items()} | {"to_worker": True}
     asked = [request_of({**one, name: value}) for name, values in VARIED.items() for value in values]
-    for request in [*asked, *reversed(asked)]:
-        decision = engine.decide(request)
-        assert (decision.permitted, decision.policies, decision.failed) == engine.decide_afresh(request)
+    agrees_with_cedar(engine, asked)
 
 
 @pytest.mark.slow
 @given(policy_texts(), alike())
 @settings(max_examples=150, deadline=None)
 def test_slices_and_memory_never_change_a_decision(texts: list[str], asked: list[Request]) -> None:
-    engine = p.engine("\n".join(texts))
-    for request in [*asked, *asked]:
-        decision = engine.decide(request)
-        assert (decision.permitted, decision.policies, decision.failed) == engine.decide_afresh(request)
+    agrees_with_cedar(p.engine("\n".join(texts)), asked)
 
 
 @pytest.mark.slow

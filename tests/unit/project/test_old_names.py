@@ -14,7 +14,10 @@ ROOT = Path(__file__).resolve().parents[3]
 RELEASED: dict[str, list[str]] = json.loads((ROOT / "tests/data/release_2/modules.json").read_text())
 TABLES = [import_module(f"{path.parts[-3]}.legacy.moved") for path in ROOT.glob("[!.]*/keyquorum*/legacy/moved.py")]
 TABLES.append(import_module("keyquorum_admission.legacy.moved"))
-GONE_MODULES = {"keyquorum_protos.wire.help_texts": "it adjusted Typer's help, which no command shows any more"}
+GONE_MODULES = {
+    "keyquorum_core.attestation.tpm2.repeats": "a shortcut inside `tpm2.verify`, which gives the same results",
+    "keyquorum_protos.wire.help_texts": "it adjusted Typer's help, which no command shows any more",
+}
 GONE_NAMES = {
     "keyquorum.jobs.queue.require_priority": "`require_kept` checks all that a coordinator must keep of a job",
     "keyquorum_coordinator.jobs.uncommitted.idle_since": "a part of one query",

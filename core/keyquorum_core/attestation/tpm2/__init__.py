@@ -2,7 +2,6 @@
 
 - ``evidence_type``: all that other packages need from this one
 - ``verify``: verifies a quote
-- ``repeats``: verifies further quotes of the same TPM faster
 - ``structures``: parses the TPM's binary structures
 - ``event_log``: replays the firmware's event log
 - ``keys``: attestation keys (AK) and endorsement keys (EK)

@@ -31,7 +31,6 @@ from typing import Any, NamedTuple
 
 from keyquorum_core.attestation.tpm2.event_log import MAX_EVENT_LOG_BYTES, Event, check_event_log, secure_boot
 from keyquorum_core.attestation.tpm2.keys import PublicKey, check_ak, read_key, verify_signature
-from keyquorum_core.attestation.tpm2.repeats import QUOTE_MEMBER, Pattern
 from keyquorum_core.attestation.tpm2.structures import (
     HashAlgorithm,
     Quote,
@@ -51,9 +50,6 @@ MAX_EVIDENCE_BYTES = 512 << 10
 _WHAT = "TPM evidence"
 _MAX_STRUCTURE = 1024
 _PCR_INDEX = re.compile(r"0|[1-9]|[12][0-9]|3[01]", re.ASCII)
-_MAX_SEEN, _MAX_SEEN_BYTES = 256, 128 << 10
-_SEEN: dict[bytes, tuple[Pattern, VerifiedQuote]] = {}
-"""Verified evidence, by all of its bytes before the quote."""
 
 
 def qualifying_data(report_data: bytes) -> bytes:
@@ -173,17 +169,7 @@ def verify(evidence: bytes) -> VerifiedQuote:
 
     Raises :class:`MalformedError` and :class:`RefusedError` with the reasons in the module's list.
     """
-    head, _, tail = evidence.rpartition(QUOTE_MEMBER)
-    if (seen := _SEEN.get(head)) and (quote := seen[0].verified(tail)):
-        return VerifiedQuote(quote, *seen[1][1:])
-    parsed = Tpm2Evidence.parse(evidence)
-    verified = verify_parsed(parsed)
-    canonical = f'{_base64(parsed.quote)}","signature":"{_base64(parsed.signature)}"}}'.encode()
-    if tail == canonical and len(head) <= _MAX_SEEN_BYTES:  # so `head` contains all other members
-        if len(_SEEN) >= _MAX_SEEN:
-            _SEEN.clear()
-        _SEEN[head] = Pattern(verified.quote, verified.ak, verified.signature_hash), verified
-    return verified
+    return verify_parsed(Tpm2Evidence.parse(evidence))
 
 
 def verify_parsed(parsed: Tpm2Evidence) -> VerifiedQuote:
