@@ -6,6 +6,7 @@
 - ``renewal``: replaces a custodian's keys
 - ``inbox``: joins a cluster, and signs its documents
 - ``status``: the status of a cluster
+- ``report_pages``: what the HTML reports of drills and audits share
 - ``audit``: monitors the ledger, and writes reports
 - ``collateral``: fetches the vendors' certificates and lists
 - ``policy_sets``: the sets of controls that come with keyquorum

@@ -3,31 +3,27 @@
 from __future__ import annotations
 
 import re
-from base64 import b64decode, b64encode
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from keyquorum.data.small.vault_form import ciphertext_text, read_base64, read_ciphertext
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.release.ciphertext import Header, epoch_of
+from keyquorum_core.release.ciphertext import epoch_of
 
 __all__ = [
     "MAX_BATCH",
     "Item",
     "TransitRequest",
     "ciphertext_members",
-    "ciphertext_text",
-    "read_ciphertext",
     "read_creation",
     "read_request",
 ]
 
 MAX_BATCH: Final = 1000
 _MAX_CONTAINERS: Final = 20 * MAX_BATCH
-_CIPHERTEXT: Final = re.compile(r"vault:v([0-9]{1,10}):(.*)", re.DOTALL)
 _CONTEXT_LABEL: Final = "keyquorum/v1/gateway-context"
 _UNSUPPORTED: Final = ("nonce", "convergent_encryption", "padding_scheme")
 """Members that would change a ciphertext in Vault. To ignore them would be a silent fallback."""
@@ -64,10 +60,6 @@ class TransitRequest:
     batch: bool
     partial_status: int
     warnings: list[str]
-
-
-def ciphertext_text(ciphertext: bytes) -> str:
-    return f"vault:v{epoch_of(ciphertext)}:{b64encode(ciphertext).decode()}"
 
 
 def ciphertext_members(ciphertext: bytes) -> dict[str, object]:
@@ -151,7 +143,7 @@ def _item(operation: str, members: Mapping[str, object], derived: bool) -> Item:
         if operation != "decrypt":
             item.epoch = _integer(members, "key_version", 0)
         if operation == "encrypt":
-            item.data = _base64(_required(members, "plaintext"), "plaintext")
+            item.data = read_base64(_required(members, "plaintext"), "plaintext")
         elif operation == "datakey":
             item.bits = _integer(members, "bits", 256)
         else:
@@ -162,32 +154,13 @@ def _item(operation: str, members: Mapping[str, object], derived: bool) -> Item:
 
 
 def _associated(members: Mapping[str, object], derived: bool) -> bytes:
-    associated = _base64(_text(members, "associated_data") or "", "associated_data")
-    context = _base64(_text(members, "context") or "", "context")
+    associated = read_base64(_text(members, "associated_data") or "", "associated_data")
+    context = read_base64(_text(members, "context") or "", "context")
     if not derived:
         return associated
     if not context:
         raise MalformedError(Reason.MALFORMED, "context is missing, and this key is derived")
     return transcript(_CONTEXT_LABEL, context, associated)
-
-
-def read_ciphertext(text: str) -> bytes:
-    """The small ciphertext after ``vault:vN:``. Raises :class:`MalformedError`."""
-    match = _CIPHERTEXT.fullmatch(text)
-    if match is None:
-        raise MalformedError(Reason.MALFORMED, "the ciphertext does not begin with vault:vN:")
-    ciphertext = _base64(match[2], "the ciphertext")
-    Header.require_size(ciphertext)
-    with suppress(MalformedError):
-        # Tools read the prefix to decide what to rewrap. It must not claim a newer epoch than the real one.
-        if str(epoch_of(ciphertext)) == match[1]:
-            return ciphertext
-    # Vault's own ciphertexts have the same prefix, and begin with a random nonce.
-    raise MalformedError(
-        Reason.MALFORMED,
-        "keyquorum has not made this ciphertext: it is from a Vault or OpenBao server, or it was changed or cut",
-        next_step="Decrypt it at that server, and encrypt it here. See docs/guides/owner/from-vault.md.",
-    )
 
 
 def _text(members: Mapping[str, object], name: str) -> str | None:
@@ -202,13 +175,6 @@ def _required(members: Mapping[str, object], name: str) -> str:
     if value is None:
         raise MalformedError(Reason.MALFORMED, f"{name} is missing")
     return value
-
-
-def _base64(text: str, what: str) -> bytes:
-    try:  # the command base64 breaks its lines, and Vault accepts that
-        return b64decode(text.replace("\n", "").replace("\r", ""), validate=True)
-    except ValueError:
-        raise MalformedError(Reason.MALFORMED, f"{what} is not padded base64") from None
 
 
 def _integer(members: Mapping[str, object], name: str, default: int) -> int:

@@ -6,20 +6,18 @@ escaped.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from html import escape
-from pathlib import Path
 
 from keyquorum.admin.audit import charts
 from keyquorum.admin.audit.facts import Row
 from keyquorum.admin.audit.summary import Summary
+from keyquorum.admin.report_pages import STYLE, table, time_of
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.operators.roster import Roster
-from keyquorum_runtime.timestamps import iso, utc
+from keyquorum_runtime.timestamps import utc
 
 __all__ = ["STYLE", "Listing", "Proven", "Scope", "render", "table", "time_of"]
-
-STYLE = Path(__file__).with_name("report.css")
 
 Proven = Mapping[int, Sequence[str]]
 """The inclusion proof of each leaf, by its index: hashes in base64, the leaf's sibling first."""
@@ -52,24 +50,8 @@ class Listing:
         self.title, self.kind, self.rows, self.total = title, kind, rows, total
 
 
-def time_of(seconds: int) -> str:
-    return f'<time datetime="{iso(seconds)}">{utc(seconds)}</time>'
-
-
 def _digest(value: str) -> str:
     return f'<code title="{escape(value)}">{escape(value[:12])}…</code>' if value else "–"
-
-
-def table(head: Sequence[str], rows: Iterable[Sequence[str]], *, numbers: Sequence[int] = (), caption: str = "") -> str:
-    """An HTML table. The cells must be HTML already. The columns in ``numbers`` are aligned to the right."""
-    kinds = [' class="n"' if column in numbers else "" for column in range(len(head))]
-    top = "".join(f'<th scope="col"{kind}>{escape(name)}</th>' for name, kind in zip(head, kinds, strict=True))
-    body = "".join(
-        "<tr>" + "".join(f"<td{kind}>{cell}</td>" for cell, kind in zip(row, kinds, strict=True)) + "</tr>"
-        for row in rows
-    )
-    title = f"<caption>{escape(caption)}</caption>" if caption else ""
-    return f'<div class="scroll"><table>{title}<thead><tr>{top}</tr></thead><tbody>{body}</tbody></table></div>'
 
 
 def _figure(title: str, chart: str, note: str = "", wide: bool = False) -> str:

@@ -9,7 +9,7 @@ from html import escape
 from pathlib import Path
 from typing import Final
 
-from keyquorum.admin.audit.page import STYLE, table, time_of
+from keyquorum.admin.report_pages import STYLE, table, time_of
 from keyquorum_core.drill_report import ABOUT, FULL, KINDS, DrillOutcome, DrillReport, Part
 
 __all__ = ["render"]

@@ -356,7 +356,7 @@ def _read(source: Path) -> bytes:
 
 def _read_ciphertext(source: Path) -> tuple[bytes, _Form]:
     """The ciphertext, and the form in which it came."""
-    from keyquorum.gateway.transit_bodies import ciphertext_text, read_ciphertext
+    from keyquorum.data.small.vault_form import ciphertext_text, read_ciphertext
 
     data = _read(source)
     joined = b"".join(data.split())

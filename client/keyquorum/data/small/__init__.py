@@ -8,5 +8,6 @@
 - ``stock_copies``: keeps spare slots at the coordinator, for a process that has lost its state
 - ``stock_size``: chooses the size of both
 - ``epochs``: keeps and releases epochs, and sets the oldest one that may decrypt
+- ``vault_form``: ciphertexts in the form of Vault's transit engine
 - ``defaults``: the defaults of a cipher
 """
