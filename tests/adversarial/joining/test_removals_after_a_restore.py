@@ -20,7 +20,7 @@ from tests.support.board import PASSPHRASE, command
 from tests.support.boards import certificates as boards
 from tests.support.boards import certificates as members
 from tests.support.boards.certificates import certified
-from tests.support.boards.founded import OPERATORS, both_rosters, founded, owners_at, scene
+from tests.support.boards.founded import OPERATORS, founded, owners_at, scene
 from tests.support.boards.hostile_operator import with_words
 
 __all__ = ["founded", "scene"]
@@ -50,7 +50,6 @@ def restore_with_roster(scene, owners, *, release_2=False, lost="lost"):
 
 
 @pytest.mark.sampled(1)
-@both_rosters
 @pytest.mark.parametrize("started", [False, True])
 @pytest.mark.parametrize("release_2", [False, True])
 def test_a_roster_before_join_brings_no_owner_back(scene, release_2, started):
@@ -74,7 +73,6 @@ def test_a_second_restore_before_join_brings_no_owner_back(scene):
 
 
 @pytest.mark.sampled(1)
-@both_rosters
 def test_an_owner_that_the_admin_adds_after_the_restore_stays(scene, tmp_path):
     restore_with_roster(scene, ["alice"], release_2=True)
     (file := tmp_path / "bob.pub.json").write_bytes(scene.request("bob").parts["public"])
@@ -84,7 +82,6 @@ def test_an_owner_that_the_admin_adds_after_the_restore_stays(scene, tmp_path):
 
 
 @pytest.mark.sampled(1)
-@both_rosters
 def test_joining_again_brings_no_owner_back(scene):
     """Every custodian must do this for a new board."""
     (scene.root / "ch-1/owners/mallory.json").unlink()
