@@ -60,8 +60,6 @@ from tests.support.machines import soft_tpm
 from tests.support.machines.swtpm import Manufacturer
 from tests.support.vendors import azure, intel_vendor, nitro_vendor, nvidia, nvswitch
 
-__all__ = ["measure"]
-
 ROUNDS = 15
 ROUND_SECONDS = 0.05
 TARGET_RATIO = 1.5

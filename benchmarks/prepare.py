@@ -22,8 +22,6 @@ import pyarrow.parquet as pq
 
 from benchmarks.support.peak import peak_kib
 
-__all__ = ["measure"]
-
 ROWS = 1_000_000
 REPEAT = 3
 PIPELINE = """

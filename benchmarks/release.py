@@ -35,7 +35,7 @@ import keyquorum
 from benchmarks.support.floor import Floor, percentile
 from benchmarks.support.logged import Logged, open_logged
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
-from keyquorum_coordinator.ledger.sequencer import Entry
+from keyquorum_coordinator.ledger.log import Entry
 from keyquorum_core.attestation.binding import report_data
 from keyquorum_core.attestation.development import MEASUREMENT, DevelopmentChip
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, WindowNonce

@@ -11,8 +11,6 @@ from importlib import import_module
 from keyquorum_runtime.extras import needs_extra
 from keyquorum_runtime.terminal.refusals import refusals
 
-__all__ = ["admission", "coordinator", "custodian", "worker"]
-
 
 def custodian() -> None:
     """``keyquorum-custodian``"""

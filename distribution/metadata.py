@@ -14,8 +14,6 @@ from typing import Any, Final
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 from packaging.requirements import Requirement
 
-__all__ = ["RootMetadata"]
-
 FOLDERS: Final = (
     "client", "core", "protos", "runtime", "custodian", "coordinator", "gpu_worker",
     "deploy/kubernetes", "deploy/local",

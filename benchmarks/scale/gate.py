@@ -36,7 +36,7 @@ from benchmarks.support.floor_server import Step, pack_step
 from benchmarks.support.logged import open_logged
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.custodians.fanout import Fanout, Late
-from keyquorum_coordinator.ledger.sequencer import Entry
+from keyquorum_coordinator.ledger.log import Entry
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import Layout, create

@@ -19,8 +19,6 @@ from keyquorum_runtime.listeners.ports import choose_port
 if TYPE_CHECKING:
     from keyquorum_local.layout import Layout
 
-__all__ = ["Distance", "move_away"]
-
 _CHUNK = 1 << 18
 
 

@@ -22,7 +22,8 @@ from benchmarks.release import open_parties
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.database import CeremonyRow, EventRow, JobRow, KeyRow, ReleaseRow, make_engine
+from keyquorum_coordinator.storage.database import CeremonyRow, EventRow, JobRow, KeyRow, ReleaseRow
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.evidence_type import AppraisedItem
 from keyquorum_core.attestation.inventory import HardwareId, Machine
@@ -34,13 +35,11 @@ from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.operators.roster import Roster
-from keyquorum_custodian.keystore.records import CeremonyRow as CustodiansCeremony
-from keyquorum_custodian.keystore.records import EpochRow
+from keyquorum_custodian.decide.records import CeremonyRow as CustodiansCeremony
+from keyquorum_custodian.decide.records import EpochRow
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.appraisal_codec import encode
 from keyquorum_local.layout import Layout
-
-__all__ = ["Amounts", "fill"]
 
 _DAY: Final = 86400
 _OF_ALICE: Final = 200

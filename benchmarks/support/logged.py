@@ -13,8 +13,6 @@ from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_local.layout import Layout
 
-__all__ = ["Logged", "open_logged"]
-
 
 class Logged:
     """The open ledger. ``sequencer`` accepts leaves. ``witnesses`` collects cosignatures for them."""

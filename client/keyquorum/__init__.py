@@ -53,7 +53,6 @@ if TYPE_CHECKING:
     from keyquorum.admin.operators.revocations import HeldRevocations
     from keyquorum.admin.status.backups import BackupHealth
     from keyquorum.admin.status.cluster import ClusterStatus
-    from keyquorum.admin.status.findings import Finding
     from keyquorum.admin.status.health import CustodianHealth, KeyHealth
     from keyquorum.admin.status.workers import WorkerInfo
     from keyquorum.admin.transfers import OwnerRecord, TransferRecord
@@ -105,6 +104,7 @@ if TYPE_CHECKING:
     from keyquorum_core.operators.roster import Roster
     from keyquorum_core.revocations import Revocations
     from keyquorum_runtime.outlook.calendar import CalendarEntry
+    from keyquorum_runtime.outlook.findings import Finding
     from keyquorum_runtime.outlook.prospects import Prospect
     from keyquorum_runtime.tls.expiry import Expiry
 

@@ -104,7 +104,8 @@ class Client(SyncMethods):
         The other arguments are those of :func:`keyquorum.job`, except that ``wall_seconds`` defaults to 12 hours. The
         method returns once the first job is submitted, and raises the errors of :meth:`submit`.
         """
-        from keyquorum.calls.executor import ExecutorSettings, JobExecutor
+        from keyquorum.calls.executor import JobExecutor
+        from keyquorum.calls.job_group import ExecutorSettings
 
         settings = ExecutorSettings.read(max_workers, idle, retries, packages, allow_pickle, show_output, options)
         return JobExecutor(

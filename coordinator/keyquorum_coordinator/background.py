@@ -9,8 +9,6 @@ from typing import Generic, TypeVar
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["Followed", "Shared"]
-
 E = TypeVar("E")
 T = TypeVar("T")
 

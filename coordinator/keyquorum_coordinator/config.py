@@ -15,24 +15,13 @@ from pathlib import Path
 from keyquorum_core.drill_report import NAMES as DRILLS
 from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.roster import Roster, open_roster, parse_operators
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.listeners.ports import parse_address
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
-
-__all__ = [
-    "CONFIG_NAME",
-    "CoordinatorConfig",
-    "DrillSettings",
-    "Trust",
-    "load_config",
-    "load_tls",
-    "load_trust",
-    "parse_config",
-    "render_config",
-]
 
 CONFIG_NAME = "coordinator.toml"
 NEXT = "next"

@@ -33,8 +33,6 @@ from keyquorum_runtime.outlook.prospects import STATES, Prospect
 from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE
 from keyquorum_runtime.outlook.subjects import KINDS
 
-__all__ = ["SCRAPE_SECONDS", "Metrics"]
-
 SCRAPE_SECONDS = 2.0
 """How long a scrape waits for each of its three queries. By default, Prometheus gives up after ten seconds."""
 

@@ -10,8 +10,6 @@ from typing import Final
 
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["Disputes", "confirms"]
-
 _MAX_STEPS: Final = 20_000  # steps of one search: a fraction of a second
 
 

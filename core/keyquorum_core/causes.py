@@ -11,8 +11,6 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Final
 
-__all__ = ["by_custodian", "details_for_people", "grouped"]
-
 _ROOM: Final = 560  # characters for all causes together: with the rest of an error, half a screen
 _MOST: Final = 4  # causes that get more than their reason code
 _REFUSAL: Final = re.compile(r"[A-Z][A-Z_]+: ")

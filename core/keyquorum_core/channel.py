@@ -26,8 +26,6 @@ from keyquorum_core.crypto.hpke import RecipientKey, seal, suite_of
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["MAX_RECORD", "Hello", "RecordKind", "Records", "answer_hello", "channel_records"]
-
 MAX_RECORD: Final = 256 << 10
 """The most bytes of data in one record. With larger ones, each hop spends its time on new pages of memory."""
 _SECRET_BYTES: Final = 32

@@ -15,8 +15,6 @@ from functools import lru_cache
 
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["Decisions", "decisions", "is_deciding", "meets_deciding_sets"]
-
 
 def is_deciding(quorum: Quorum, custodians: Iterable[str]) -> bool:
     """Whether these custodians can decide for everyone. Ids outside the committee are ignored."""

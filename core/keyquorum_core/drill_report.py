@@ -40,25 +40,6 @@ from keyquorum_core.encoding.names import (
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "ABOUT",
-    "DRILL_ID",
-    "DRILL_REPORT_TYPE",
-    "FULL",
-    "KINDS",
-    "MAX_CHECKS",
-    "MAX_MOMENTS",
-    "MAX_TEXT",
-    "MAY_BE_SKIPPED",
-    "NAMES",
-    "Check",
-    "DrillOutcome",
-    "DrillReport",
-    "Moment",
-    "Part",
-    "clip",
-]
-
 DRILL_REPORT_TYPE: Final = "application/vnd.keyquorum.drill-report.v1+json"
 DRILL_ID: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
 ABOUT: Final = {

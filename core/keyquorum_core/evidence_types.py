@@ -9,8 +9,6 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-__all__ = ["EVIDENCE_TYPES", "Entry"]
-
 
 class Entry(NamedTuple):
     """Where the code for one type of evidence is."""

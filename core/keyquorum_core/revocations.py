@@ -23,20 +23,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 from keyquorum_core.times import moment
 
-__all__ = [
-    "NOTHING",
-    "REVOCATIONS",
-    "TARGETS",
-    "Revocation",
-    "Revocations",
-    "changes",
-    "check_dates",
-    "check_follows",
-    "ineffective_revocations",
-    "names_of_worker",
-    "require_revocable",
-]
-
 _WHAT = "revocations"
 _MAX_ENTRIES = 65536
 _MAX_REASON = 400

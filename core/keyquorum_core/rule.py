@@ -23,18 +23,6 @@ from typing import NoReturn
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = [
-    "MAX_DEPTH",
-    "MAX_MEMBERS",
-    "UNREACHABLE",
-    "AllOf",
-    "AnyOf",
-    "AtLeast",
-    "Jurisdictions",
-    "Node",
-    "parse_rule",
-]
-
 MAX_DEPTH = 8
 """The most levels of nested rules. The outermost rule is level 1."""
 

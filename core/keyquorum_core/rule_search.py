@@ -15,8 +15,6 @@ from math import comb, prod
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.rule import UNREACHABLE, Jurisdictions, Node
 
-__all__ = ["MAX_SEEDS_EACH", "Seeds", "classes_of", "count_seeds", "fewest", "minimal"]
-
 MAX_SEEDS_EACH = 10_000
 """The most seeds that a rule may give to one custodian."""
 _MAX_WORK = 2_000_000  # conditions that a search may evaluate: about a second

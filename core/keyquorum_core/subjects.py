@@ -11,17 +11,6 @@ from typing import Final
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import normalise_text
 
-__all__ = [
-    "INEFFECTIVE_SUBJECT",
-    "INEFFECTIVE_WARNING",
-    "MAX_FOUND",
-    "MAX_TEXT",
-    "Known",
-    "find",
-    "is_beginning",
-    "plain",
-]
-
 MAX_TEXT: Final = 256
 MAX_FOUND: Final = 64
 INEFFECTIVE_SUBJECT: Final = "ineffective entries"

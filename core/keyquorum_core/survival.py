@@ -14,8 +14,6 @@ from dataclasses import dataclass
 
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["Survival", "survival"]
-
 
 @dataclass(frozen=True, slots=True)
 class Survival:

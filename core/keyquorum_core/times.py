@@ -10,8 +10,6 @@ import re
 from datetime import UTC, datetime
 from typing import Final
 
-__all__ = ["LAST_SECOND", "UNITS", "between", "duration", "iso", "moment", "read_moment", "read_span", "span", "utc"]
-
 LAST_SECOND: Final = 253_402_300_799
 """The last second of the year 9999. Python's ``datetime`` ends there."""
 UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400, "y": 365 * 86400}

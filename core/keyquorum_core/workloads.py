@@ -37,29 +37,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 from keyquorum_core.times import moment
 
-__all__ = [
-    "COORDINATOR",
-    "ISSUERS",
-    "KEYS_SUBJECT",
-    "KEY_SET_SECONDS",
-    "LONGEST_TOKEN",
-    "MAX_FETCHED_KEYS",
-    "MAX_KEYS",
-    "WORKLOAD",
-    "FetchedKey",
-    "Issuer",
-    "IssuerKeys",
-    "Issuers",
-    "Login",
-    "audience",
-    "custodian_audience",
-    "read_token",
-    "sealing_info",
-    "signing_keys",
-    "token_end",
-    "without_unsupported_keys",
-]
-
 WORKLOAD: Final = "workload"
 """The role in a workload's TLS certificate."""
 COORDINATOR: Final = "coordinator"

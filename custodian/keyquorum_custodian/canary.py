@@ -13,8 +13,6 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.decide.records import Epoch
 from keyquorum_custodian.keys.epochs import Epochs, Falsify, HeldEpoch
 
-__all__ = ["Canary", "Falsify", "Faults", "require_canary"]
-
 
 class Faults(Protocol):
     """The faults in force, by key."""

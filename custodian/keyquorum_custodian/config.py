@@ -13,17 +13,16 @@ from typing import TYPE_CHECKING
 
 from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
 from keyquorum_core.quorum import Custodian
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.listeners.ports import parse_address
 
 if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
     from keyquorum_core.operators.roster import Roster
-
-__all__ = ["AUTOMATIC", "CONFIG_NAME", "REQUESTS", "CustodianConfig", "load_config", "parse_config", "render_config"]
 
 REQUESTS = "requests"
 """A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""

@@ -16,8 +16,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
-from keyquorum_core.operators.roster import EnrolmentCard, RosterCustodian, make_card
-from keyquorum_core.operators.roster_entries import NO_ADDRESS, address_for
+from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
+from keyquorum_core.operators.roster_entries import NO_ADDRESS, RosterCustodian, address_for
 from keyquorum_custodian.config import CONFIG_NAME, REQUESTS, CustodianConfig, check_names, render_config
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
@@ -25,19 +25,8 @@ from keyquorum_custodian.keystore.token_cleanup import abandon
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.disk.new_folders import new_folder
 from keyquorum_runtime.listeners.ports import choose_port, parse_address
-from keyquorum_runtime.tls.certificates import TlsIdentity, self_signed
-
-__all__ = [
-    "ADMIN_CERTIFICATE",
-    "ADMIN_KEY",
-    "CARD",
-    "TLS_CERTIFICATE",
-    "TLS_KEY",
-    "OwnKeys",
-    "admin_identity",
-    "initialise",
-    "make_keys",
-]
+from keyquorum_runtime.tls.certificates import self_signed
+from keyquorum_runtime.tls.pairs import TlsIdentity
 
 TLS_CERTIFICATE = "tls-cert.pem"
 TLS_KEY = "tls-key.pem"

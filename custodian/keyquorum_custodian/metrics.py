@@ -13,8 +13,6 @@ from keyquorum_custodian import __version__
 from keyquorum_runtime.listeners.ports import parse_address
 from keyquorum_runtime.outlook.calendar import CalendarGauges
 
-__all__ = ["Metrics"]
-
 _BUCKETS = (0.0002, 0.0003, 0.0004, 0.0005, 0.00075, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 1.0)
 
 

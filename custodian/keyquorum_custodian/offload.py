@@ -15,10 +15,6 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
-from keyquorum_custodian.decide.ceremonies.seat import Work
-
-__all__ = ["Work", "WorkThread", "at_once", "on_the_spot"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

@@ -13,7 +13,9 @@ from typing import Final
 
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.operators.roster import EnrolmentCard, Roster, RosterCustodian, open_card
+from keyquorum_core.operators.enrolment import EnrolmentCard, open_card
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.enrolment import CARD, make_keys
 from keyquorum_custodian.keystore.database import blob
@@ -21,8 +23,6 @@ from keyquorum_custodian.keystore.locked import UNSCRUBBED
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.tls_files import drop_next, has_next, offered, put_next, take_next
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["Renewal", "newest_roster", "prefix_for", "prepare", "prepared", "take_over"]
 
 _PREFIX: Final = "next-"
 _CARD: Final = "next-card"

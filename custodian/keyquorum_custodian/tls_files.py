@@ -20,33 +20,20 @@ from typing import Final
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.operators.roster import EnrolmentCard, Roster, RosterCustodian, make_card, open_card
+from keyquorum_core.operators.enrolment import EnrolmentCard, make_card, open_card
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_custodian import enrolment
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TLS_CERTIFICATE, TLS_KEY
 from keyquorum_runtime.disk.atomic import publish, replace_file, sync_file, write_staged
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.tls.certificates import RENEW_BEFORE, dates_of, is_authority, self_signed
+from keyquorum_runtime.tls.certificates import RENEW_BEFORE, is_authority, self_signed
 from keyquorum_runtime.tls.expiry import Expiry, expiry_of, warnings
-from keyquorum_runtime.tls.pairs import is_one_of
+from keyquorum_runtime.tls.pairs import dates_of, is_one_of
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 from keyquorum_runtime.tls.tls_files import TlsFiles
-
-__all__ = [
-    "NEXT",
-    "certificates",
-    "drop_next",
-    "expiries",
-    "has_next",
-    "load_tls",
-    "make_offer",
-    "offered",
-    "put_next",
-    "renew_admin",
-    "take_next",
-    "tls_warnings",
-]
 
 NEXT: Final = "next"
 _MAX: Final = 64 << 10

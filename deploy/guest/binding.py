@@ -13,14 +13,13 @@ from deploy.guest.build import FILES, write_image
 from deploy.guest.settings import check_image, check_settings, check_volume
 from keyquorum_core.attestation.evidence import NVIDIA_GPU
 from keyquorum_core.encoding import jcs
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.roster import MAX_ROSTER, parse_operators, peek_roster
 from keyquorum_gpu_worker.config import CONFIG_NAME, load_config
 from keyquorum_gpu_worker.guest import volume
 from keyquorum_gpu_worker.guest.folder import CLUSTER_ID, MEASURED_SETTINGS, OPERATORS, ROLES, SCRATCH_DISK
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
-
-__all__ = ["ALL_ROLES", "bind", "kernel_arguments", "make_volume", "measured_files"]
+from keyquorum_runtime.disk.files import read_bytes
 
 ALL_ROLES = ("agent", "worker")
 _MIB = 1 << 20

@@ -18,8 +18,6 @@ from deploy.images.role_files import ROOT, install
 from keyquorum_gpu_worker.guest.network import LEASE_SCRIPT
 from keyquorum_gpu_worker.guest.scratch_disk import SCRATCH
 
-__all__ = ["DISK", "FILES", "UKI", "build", "write_image"]
-
 FILES = ("vmlinuz", "initrd", "cmdline", "root.squashfs", "OVMF.fd", "stub.efi")
 UKI, DISK = "keyquorum.efi", "disk.raw"
 """These two are put together from :data:`FILES`."""

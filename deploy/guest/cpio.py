@@ -9,8 +9,6 @@ import stat
 from collections.abc import Collection, Mapping
 from pathlib import PurePosixPath
 
-__all__ = ["archive"]
-
 
 def archive(files: Mapping[str, bytes], programs: Collection[str] = ()) -> bytes:
     """The files, by their relative paths, with their folders. Those in ``programs`` are executable."""

@@ -14,8 +14,6 @@ from deploy.guest.trial import Trial, change_one_byte, trial
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_local.demo import KEY, example
 
-__all__ = ["demonstrate"]
-
 
 def demonstrate(build: Callable[[], None], built: Path, step: Callable[[str], None]) -> None:
     """``build`` writes the image to ``built``. Raises :class:`KeyquorumError` if a step does not end as it should."""

@@ -10,8 +10,6 @@ from pathlib import Path
 from deploy.guest.fat import system_partition
 from keyquorum_gpu_worker.guest.disks import ROOT_NAME
 
-__all__ = ["write_disk"]
-
 _SECTOR = 512
 _MIB, _GIB = 1 << 20, 1 << 30
 _SYSTEM = uuid.UUID("c12a7328-f81f-11d2-ba4b-00a0c93ec93b")

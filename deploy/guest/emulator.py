@@ -20,8 +20,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_gpu_worker.guest.disks import ROOT_NAME
 from keyquorum_gpu_worker.guest.volume import SERIAL
 
-__all__ = ["ADDRESS", "COORDINATOR", "Machine", "boot", "manufacture_tpm", "nvme", "require_programs"]
-
 ADDRESS, COORDINATOR = "10.0.2.15/24", "10.0.2.100:7400"
 """Addresses in a network that exists only inside the QEMU process."""
 _PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "swtpm": "swtpm", "swtpm_setup": "swtpm-tools", "socat": "socat"}

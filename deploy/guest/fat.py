@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import struct
 
-__all__ = ["system_partition"]
-
 _SECTOR = 512
 _RESERVED = 32
 _MIN_CLUSTERS = 1 << 17  # a file system with fewer than 65,525 is not FAT32

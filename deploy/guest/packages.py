@@ -20,8 +20,6 @@ from urllib.parse import quote, unquote
 from deploy.guest.toolbox import run
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["Archive", "digest_of", "pin", "pinned"]
-
 _PINS = Path(__file__).with_name("packages.json")
 _KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 

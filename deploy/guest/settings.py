@@ -20,8 +20,6 @@ from keyquorum_gpu_worker.evidence.tsm import TsmReports
 from keyquorum_gpu_worker.guest.volume import ENDORSEMENTS
 from keyquorum_gpu_worker.jail.own_root import inside
 
-__all__ = ["check_image", "check_settings", "check_volume"]
-
 _AZURE = ("az-snp-vtpm", "az-tdx-vtpm")
 _PROCESSORS = ("sev-snp", "tdx", *_AZURE)
 _SECTIONS = (*_PROCESSORS, "tpm2", NVIDIA_GPU, SERVICE_TOKENS, "nodes")

@@ -8,8 +8,6 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["run", "run_inside"]
-
 _ENTER = 'mount --bind /dev/null "$0/dev/null" && exec chroot "$0" "$@"'
 _ENVIRONMENT = ("PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "PYTHONHASHSEED=0", "SOURCE_DATE_EPOCH=0")
 

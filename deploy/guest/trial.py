@@ -24,8 +24,6 @@ from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import CLUSTER, REGION, WORKER, Layout, create, program
 from keyquorum_runtime.disk.atomic import replace_file
 
-__all__ = ["Trial", "change_one_byte", "trial"]
-
 _TPM = f'[tpm2]\nak_handle = "0x81010100"\npcrs = [0, 2, 4, 9]\nevent_log = "{Tpm2.EVENT_LOG}"\n'
 
 

@@ -10,8 +10,6 @@ import struct
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["unify"]
-
 _SECTION = struct.Struct("<8sIIII12xI")  # name, size and address in memory, size and offset in the file, flags
 _READ_ONLY_DATA = 0x40000040
 _ALIGNMENTS, _SIZE_OF_IMAGE = 32, 56  # offsets in the optional header; the size of the headers follows the last

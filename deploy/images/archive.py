@@ -13,8 +13,6 @@ from typing import Any
 
 from deploy.images.roles import PREFIX, STATE, USER, Role
 
-__all__ = ["write_archive"]
-
 _SECOND = 10**9
 
 

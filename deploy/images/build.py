@@ -14,8 +14,6 @@ from deploy.images.archive import write_archive
 from deploy.images.role_files import ROOT, install
 from deploy.images.roles import PREFIX, ROLES, STATE, USER
 
-__all__ = ["Builder"]
-
 _EPOCH = "1000000000"  # the time of every file; with it set, Python validates bytecode by hash
 _PACKAGES = "python3,ca-certificates,libstdc++6,netbase,tzdata,wireguard-go"
 _DEBIAN = "http://deb.debian.org/debian"

@@ -11,8 +11,6 @@ import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 
-__all__ = ["ROOT", "install"]
-
 ROOT = Path(__file__).resolve().parents[2]
 _NAME_THIS_MACHINE = ("RECORD", "direct_url.json", "uv_cache.json", "uv_build.json")
 _LAUNCHER = re.compile(rb"\A#!(/bin/sh\n'''exec'.*\n' '''|.*python.*)\n")  # the first form is for long paths

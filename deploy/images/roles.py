@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["DATA", "PREFIX", "ROLES", "STATE", "USER", "Role"]
-
 PREFIX = "/opt/keyquorum"
 STATE = "/var/lib/keyquorum"
 DATA = f"{STATE}/data"  # a role creates its own folder, so that cannot be the mount point

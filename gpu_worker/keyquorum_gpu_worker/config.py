@@ -35,6 +35,7 @@ from pathlib import Path
 from keyquorum_core.attestation.evidence import SERVICE_TOKENS
 from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators, peek_roster
@@ -42,11 +43,9 @@ from keyquorum_gpu_worker.evidence import Collection, EvidenceSource
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.evidence.service_tokens import ServiceTokens
 from keyquorum_gpu_worker.network.settings import NetworkSettings
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
-
-__all__ = ["CONFIG_NAME", "WorkerConfig", "load_config", "load_roster", "load_sources", "load_tls", "sources_in"]
 
 CONFIG_NAME = "worker.toml"
 _SECTIONS = ("development", *EVIDENCE_TYPES, SERVICE_TOKENS)

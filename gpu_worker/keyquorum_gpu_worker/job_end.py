@@ -9,8 +9,6 @@ from keyquorum_core.job.manifest import ArtifactDigest, ResultStatement, sign_re
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.keys import JobKeys, wipe
 
-__all__ = ["LAPSED", "NOT_RUN", "Ending", "JobEnd"]
-
 NOT_RUN = 126
 """Exit code of a job that was not run, as a shell uses it for "cannot execute"."""
 

@@ -14,8 +14,6 @@ from dataclasses import dataclass, field
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 
-__all__ = ["JobKeys", "wipe"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobKeys:

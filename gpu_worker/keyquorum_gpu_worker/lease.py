@@ -23,8 +23,6 @@ from keyquorum_core.times import duration
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["JobLease", "QuorumLease", "Stop", "boottime", "keep", "with_lasting_cause"]
-
 _LOOK_SECONDS: Final = 0.25
 """How often to check the clock. The event loop's own timers do not count the time of a suspension."""
 _MAY_PASS: Final = frozenset({Reason.STALE, Reason.QUOTA, Reason.BLAME, Reason.NO_QUORUM, Reason.LEDGER_UNWITNESSED})

@@ -6,8 +6,6 @@ from keyquorum_gpu_worker.config import WorkerConfig
 from keyquorum_gpu_worker.environment.software_cache import Shelf
 from keyquorum_gpu_worker.jail.scratch import choose_base, sweep
 
-__all__ = ["remove_leftovers"]
-
 
 def remove_leftovers(config: WorkerConfig) -> None:
     """Remove the job folders and the cached software of a worker that has ended. Raises :class:`UnavailableError`."""

@@ -20,8 +20,6 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure
 from keyquorum_gpu_worker.keys import wipe
 
-__all__ = ["FileWriter", "Sealed", "Unpacking", "room_for_files", "seal_log", "seal_output", "unpack"]
-
 _COPY_BYTES = 1 << 20
 
 

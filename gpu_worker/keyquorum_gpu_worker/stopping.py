@@ -15,8 +15,6 @@ from typing import Any, Final
 
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["run_until_stopped"]
-
 _NOT_ENDING: Final = frozenset(
     {
         *(signal.SIGKILL, signal.SIGSTOP),  # cannot be caught

@@ -35,8 +35,6 @@ from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.expiry import DailyWarnings, own_expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
-__all__ = ["Worker", "check_machine"]
-
 _CLAIM_SECONDS = 120
 _TELLING_SECONDS = 2
 _LONGEST_PAUSE = 10.0

@@ -6,8 +6,6 @@ from collections.abc import Callable
 
 from google.protobuf.message import DecodeError, Message
 
-__all__ = ["known_fields", "read_answer"]
-
 
 def known_fields(parse: Callable[[bytes], object], data: bytes) -> object:
     """A peer could nest unknown fields so deeply that no one can read a message that passes them on."""

@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Coroutine, Iterable
 from typing import Any, Final, TypeVar
 
-__all__ = ["end_tasks", "set_within", "to_the_end"]
-
 _CANCEL_AGAIN_SECONDS: Final = 2.0
 
 T = TypeVar("T")

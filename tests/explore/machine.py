@@ -22,8 +22,8 @@ from keyquorum_core.crypto.signing import sign
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.ceremonies.make import Making
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keys.epochs import load_epoch
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.node import Node
 

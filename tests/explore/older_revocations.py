@@ -24,11 +24,11 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.legacy.revocation_lists import OPERATORS_COVERED
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_custodian.decide.documents import Source
 from keyquorum_custodian.keystore.restore_state import Mark, RestoreState
 from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.trust import bulletins
-from keyquorum_custodian.trust.bulletins import Source
 
 ALICE, OTHER, CLUSTER_ID, NOW = "a" * 64, "b" * 64, "c" * 64, 1_800_000_000
 TOPIC, OLGA = Topic(REVOCATIONS.name), Identity.generate()

@@ -43,7 +43,8 @@ from keyquorum_core.ledger.tiles import decode_bundle, decode_tile, parse_path
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.ledger.witness_policy import WitnessPolicy
-from keyquorum_core.operators.roster import EnrolmentCard, Roster, parse_operators
+from keyquorum_core.operators.enrolment import EnrolmentCard
+from keyquorum_core.operators.roster import Roster, parse_operators
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.key_request import KeyRequest

@@ -21,7 +21,8 @@ from keyquorum import KeyPolicy
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_gpu_worker.config import load_config, load_roster
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.agents import describe

@@ -12,7 +12,7 @@ import yaml
 from keyquorum_admission.config import parse_config
 from keyquorum_coordinator.api.certificates import load_authority
 from keyquorum_coordinator.config import load_config
-from keyquorum_runtime.tls.certificates import DAY, dates_of
+from keyquorum_runtime.tls.pairs import DAY, dates_of
 from tests.support.cluster import lay_out
 from tests.support.outside.deployment import DEPLOY, THREE
 from tests.support.outside.kubernetes import MANIFESTS, control_plane

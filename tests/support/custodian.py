@@ -42,7 +42,8 @@ from keyquorum_core.job import manifest
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import IndependentWitness, Operator, Roster, RosterCustodian, sign_roster
+from keyquorum_core.operators.roster import Roster, sign_roster
+from keyquorum_core.operators.roster_entries import IndependentWitness, Operator, RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.presentation import sign_presentation
 from keyquorum_core.release.protocol import Leaf

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.backup_cover import BackupCover
     from keyquorum.cluster.keys import KeyRecord
 
-__all__ = ["KeyMethods"]
-
 
 class KeyMethods:
     """Lists keys and their epochs."""

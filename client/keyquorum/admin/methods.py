@@ -36,8 +36,6 @@ from keyquorum_core.revocations import TARGETS
 from keyquorum_runtime.outlook.findings import in_causal_order
 from keyquorum_runtime.tls.expiry import own_expiry
 
-__all__ = ["AdminMethods"]
-
 
 class AdminMethods:
     """The status of the cluster, its keys, and what operators do."""

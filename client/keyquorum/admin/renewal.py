@@ -23,25 +23,12 @@ from keyquorum.cluster.report import Needs
 from keyquorum_core.crypto.signing import Identity, open_multi
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.register import MAX_AHEAD
-from keyquorum_core.operators.roster import MAX_ROSTER, Roster, RosterCustodian, open_card, peek_roster
+from keyquorum_core.operators.enrolment import open_card
+from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.revocations import NOTHING
-from keyquorum_runtime.timestamps import utc
+from keyquorum_core.times import utc
 from keyquorum_runtime.tls.pairs import encoded_key
-
-__all__ = [
-    "Change",
-    "Task",
-    "do_first",
-    "missing_signatures",
-    "new_since",
-    "next_roster",
-    "open_change",
-    "remaining",
-    "require_new",
-    "signers_of",
-    "unready",
-    "uses_old_keys",
-]
 
 _LOG = logging.getLogger("keyquorum")
 _YEAR: Final = 365 * 86400

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from pathlib import Path
 
-from keyquorum_runtime.timestamps import iso, utc
+from keyquorum_core.times import iso, utc
 
 STYLE = Path(__file__).with_name("report.css")
 

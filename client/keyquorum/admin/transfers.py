@@ -41,10 +41,8 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.times import LAST_SECOND
 from keyquorum_runtime.rpc.claimed import shown
-from keyquorum_runtime.timestamps import LAST_SECOND
-
-__all__ = ["OwnerRecord", "TransferMethods", "TransferRecord"]
 
 _LOG = logging.getLogger("keyquorum")
 _READINGS: Final = 3

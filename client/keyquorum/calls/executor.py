@@ -25,8 +25,6 @@ from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.session import Session
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["ExecutorSettings", "JobExecutor"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 _KEPT_SHARE: Final = 8

@@ -22,8 +22,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 from keyquorum_runtime.caller.channel import Channel
 from keyquorum_runtime.listeners.tunnel import until_first
 
-__all__ = ["Conversation", "JobState"]
-
 _ANSWERS = (Kind.VALUE, Kind.ERROR, Kind.STOPPED)
 _FROM_JOB = (*_ANSWERS, Kind.GOODBYE, Kind.BEGUN, Kind.PRINTED, Kind.VERSIONS, Kind.BUFFER)
 _MAX_TEXT = 1 << 20

@@ -20,8 +20,6 @@ from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.job.manifest import Resources
 
-__all__ = ["FunctionJob", "Packages", "program_files"]
-
 Packages = str | Sequence[str] | os.PathLike[str]
 """Lines of a requirements.txt, or the ``Path`` of a requirements file, a lock file or a folder of wheels."""
 _PROGRAM: Final = (

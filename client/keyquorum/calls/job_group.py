@@ -35,8 +35,6 @@ from keyquorum_protos.v1.coordinator_pb2 import DescribeClusterRequest
 from keyquorum_runtime.listeners.tunnel import until_first
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["ExecutorSettings", "JobGroup", "require_count"]
-
 _LOG = logging.getLogger("keyquorum")
 _MAX_JOBS: Final = 64
 _MAX_CALLS: Final = 10_000

@@ -10,8 +10,6 @@ from typing import Any
 
 from keyquorum.calls.program import Invocation
 
-__all__ = ["joblib_backend"]
-
 
 def joblib_backend(
     submit: Callable[[list[Invocation]], Future[Any]], stop: Callable[[Future[Any]], object], workers: int

@@ -24,8 +24,6 @@ from keyquorum.calls.values import SENT_CLASSES
 from keyquorum.calls.writer import CodePickler
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["CallPickler", "RunsAsJob", "global_names", "inner_function", "is_sent_by_value", "pickling"]
-
 _pickling = threading.RLock()  # cloudpickle has one list of modules for the whole process
 
 

@@ -16,8 +16,6 @@ from typing import Any, Final
 from keyquorum.calls.snapshots import PickledCall
 from keyquorum_core.cache import Cache
 
-__all__ = ["Call", "Lane", "Pool", "stopped"]
-
 _AHEAD_SECONDS: Final = 0.5
 """A job gets so much work in advance. That hides the distance, and leaves long calls to the job that is free first."""
 _AHEAD_CALLS: Final = 1024

@@ -23,8 +23,6 @@ from keyquorum.cluster.arguments import wrong
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Project", "check_modules", "is_installed"]
-
 _MAX_FILE: Final = 256 << 20
 _STANDARD_LIBRARY: Final = Path(sysconfig.get_path("stdlib"))
 _IMMUTABLE: Final = (type(None), int, float, complex, str, bytes, tuple, frozenset)

@@ -31,8 +31,6 @@ from keyquorum.calls.variables import Place
 from keyquorum_core.cache import Cache
 from keyquorum_core.job.file_hash import FileHash
 
-__all__ = ["Part", "PickledCall", "SampleWarning", "Snapshots", "seeded_states"]
-
 _LOG = logging.getLogger("keyquorum")
 _LARGE: Final = 32 << 10
 """A piece of this size in the pickle of a call's arguments becomes a part."""

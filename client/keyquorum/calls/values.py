@@ -23,8 +23,6 @@ from keyquorum.calls.results.tree import WRITERS, ArrayUnpickler, forms_with, re
 from keyquorum.calls.writer import SCALARS, SENT_FILES
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, printable
 
-__all__ = ["SENT_CLASSES", "read_error", "read_value", "with_source_lines"]
-
 SENT_CLASSES: Final[WeakSet[type]] = WeakSet()
 """The caller's classes that jobs have got with their code."""
 _MAX_TRACEBACK: Final = 1 << 15

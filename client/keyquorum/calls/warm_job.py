@@ -31,8 +31,6 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_protos.v1.coordinator_pb2 import GetJobRequest
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["WarmJob"]
-
 _LOG = logging.getLogger("keyquorum")
 _FIRST_ATTEMPTS: Final = 120
 _LATER_ATTEMPTS: Final = 40

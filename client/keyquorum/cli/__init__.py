@@ -30,8 +30,6 @@ from keyquorum_runtime.terminal.commands import overview
 if TYPE_CHECKING:
     import typer
 
-__all__ = ["build", "main", "run"]
-
 _YOUNG_OBJECTS = 200_000
 """New objects between two collections. Imports make about half as many, and almost no garbage."""
 

@@ -12,8 +12,6 @@ from keyquorum.data.age.plugin import Conversation, unwrap, wrap
 from keyquorum.data.age.stanza import Stanza
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["main"]
-
 
 def _open(age: Conversation, profile: str, stanza: Stanza) -> bytes | None:
     from keyquorum.cli.ui import output

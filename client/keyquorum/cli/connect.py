@@ -20,8 +20,6 @@ from keyquorum_runtime.listeners.ports import parse_address
 if TYPE_CHECKING:
     from keyquorum.jobs.channel import Proven
 
-__all__ = ["connect"]
-
 
 def connect(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The public file from the service's owner.")],

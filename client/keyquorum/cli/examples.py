@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["EXAMPLES"]
-
 _RESEARCH: Final = "--classification research"
 
 EXAMPLES: Final[dict[str, dict[str, str]]] = {

@@ -12,8 +12,6 @@ import typer
 from keyquorum.cli.ui import output
 from keyquorum_runtime.terminal.durations import duration
 
-__all__ = ["migrate"]
-
 _FIRST_PAUSE = 2.0
 _LONGEST_PAUSE = 60.0
 _SCRIPT_SECONDS = 60

@@ -16,8 +16,6 @@ from keyquorum_runtime.extras import MissingExtraError
 from keyquorum_runtime.terminal.command_tree import PlainCommand
 from keyquorum_runtime.terminal.commands import CommandGroup
 
-__all__ = ["added", "not_installed"]
-
 _ENTRY_POINTS = "keyquorum.commands"
 
 

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from keyquorum.recovery.small import Labels
     from keyquorum_core.crypto.keywrap import LoadedKeys
 
-__all__ = ["recover"]
-
 
 def recover(
     folder: Annotated[Path, typer.Option("--dir", help="The folder for the request, its key, and the decrypted data.")],

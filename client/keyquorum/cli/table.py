@@ -5,8 +5,6 @@ from __future__ import annotations
 from keyquorum import __version__
 from keyquorum_runtime.terminal.commands import Command, CommandGroup, HelpSection, Program
 
-__all__ = ["PROGRAM"]
-
 _LOCAL = Command("keyquorum.cli.plugins:not_installed", placeholder=True)
 """A command of the distribution keyquorum-local."""
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from keyquorum.cli.ui import output
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["version"]
-
 
 def version(as_json: output.JsonOption = False) -> None:
     """Print the version."""

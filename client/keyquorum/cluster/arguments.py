@@ -15,9 +15,7 @@ from datetime import datetime, timedelta
 from typing import Final, Protocol
 
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.times import LAST_SECOND, UNITS, read_span
-
-__all__ = ["UNITS", "Duration", "JobId", "Time", "command", "job_id_of", "seconds", "unix_time", "words", "wrong"]
+from keyquorum_core.times import LAST_SECOND, read_span
 
 
 class _HasId(Protocol):

@@ -20,8 +20,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
 from keyquorum_runtime.rpc.claimed import as_claimed
 
-__all__ = ["CLOCK_SKEW", "gather"]
-
 CLOCK_SKEW = 120  # how many seconds a custodian's clock may be behind the owner's
 OPEN_SECONDS = 60.0
 

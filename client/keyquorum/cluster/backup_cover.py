@@ -13,8 +13,6 @@ from keyquorum.legacy.protocol import protocol_of, skipped_if_older
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.outlook.serving import backup_lacks, is_in_backup
 
-__all__ = ["BackupCover", "backup_cover", "warn_if_leaving_backups"]
-
 
 @dataclass(frozen=True, slots=True)
 class BackupCover:

@@ -30,8 +30,6 @@ from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = ["Changes", "Reading", "is_certain", "still_waits"]
-
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
 _OF_PRESENT_OWNERS: Final = "withdrawal", "approval", "cipher", "delegations"

@@ -40,8 +40,6 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 if TYPE_CHECKING:
     from keyquorum.cluster.workloads.workload import Workload
 
-__all__ = ["Connection", "WaitForApprovals", "check_process"]
-
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 WaitForApprovals = Callable[[str, bytes, Sequence[str]], AsyncIterator[bool]]

@@ -16,23 +16,6 @@ if TYPE_CHECKING:
     from keyquorum_core.changes.topics import Topic
     from keyquorum_core.changes.transfers import Step
 
-__all__ = [
-    "earlier_by_chain",
-    "earlier_identities",
-    "givers",
-    "has_held",
-    "inherited_identities",
-    "is_own",
-    "leads_to",
-    "order_deletion",
-    "require_own",
-    "require_owners_header",
-    "require_sealer",
-    "rivals",
-    "steps_from",
-    "steps_of",
-]
-
 
 @from_one_reading
 async def steps_from(changes: Reader, fingerprint: str) -> list[Step]:

@@ -31,17 +31,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_protos.v1 import changes_pb2, custodian_pb2
 
-__all__ = [
-    "HeldEpochs",
-    "KeyLists",
-    "Listed",
-    "StatedEpoch",
-    "all_epochs",
-    "held_epochs",
-    "is_complete_and_active",
-    "require_held",
-]
-
 _MAX_TERMS: Final = 4096
 _MAX_DOCUMENT: Final = 1 << 17
 _NAME: Final = re.compile(f"({KEY_ID.pattern})/([0-9]{{1,16}})")

@@ -38,34 +38,6 @@ from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
 if TYPE_CHECKING:
     from keyquorum_core.crypto.keywrap import LoadedKeys
 
-__all__ = [
-    "UNCONFIRMED",
-    "KeyRecord",
-    "KeyStates",
-    "MadeFor",
-    "all_as_stated",
-    "fetch_epochs",
-    "fetch_key",
-    "fetch_keys",
-    "get_confirmed",
-    "get_key",
-    "if_still_newest",
-    "imported_newest",
-    "is_imported_as_newest",
-    "key_states",
-    "list_epochs",
-    "list_keys",
-    "lists_if_active",
-    "may_be_older",
-    "note_predecessors",
-    "open_certificate",
-    "record",
-    "require_not_erased",
-    "require_real",
-    "rosters_after",
-    "unproven",
-]
-
 _KEPT = 64
 _PAUSES = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while coordinator and custodians disagree: a ceremony may be ending."""

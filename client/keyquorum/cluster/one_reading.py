@@ -14,8 +14,6 @@ from typing import Concatenate, ParamSpec, Protocol, TypeVar
 from keyquorum.cluster.changes import Reading
 from keyquorum_core.changes.topics import Topic
 
-__all__ = ["Reader", "from_one_reading"]
-
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 

@@ -10,8 +10,6 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractContextManager
 from typing import Any, Generic, ParamSpec, TypeVar
 
-__all__ = ["Opened", "opens"]
-
 P = ParamSpec("P")
 T = TypeVar("T", bound=AbstractContextManager[Any])
 

@@ -46,6 +46,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.deciding import is_deciding
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import (
     MAX_ROSTER,
@@ -57,15 +58,13 @@ from keyquorum_core.operators.roster import (
 )
 from keyquorum_core.quorum import Quorum
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.tls.expiry import Expiry, own_expiry
 from keyquorum_runtime.tls.tls_files import CallerFiles, TlsFiles
 
 if TYPE_CHECKING:
     from keyquorum.cluster.workloads.workload import Workload
     from keyquorum_core.ceremony.make import EpochCertificate
-
-__all__ = ["Principal", "Profile", "follow_profile", "leave_lost_roster", "load_profile", "pins_of"]
 
 ACTS_FOR_VARIABLE = "KEYQUORUM_FOR"
 ROSTERS = "rosters"

@@ -10,8 +10,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 
-__all__ = ["APPROVAL", "RETURNED", "WAITING", "Progress", "ProgressCallback", "Stage", "silent"]
-
 APPROVAL = "waits for the approval of the admins of"
 """How the detail of a ceremony begins while people must act."""
 RETURNED = "ready again:"

@@ -7,8 +7,6 @@ from typing import Final
 
 from keyquorum_core.crypto.hpke import RecipientKey
 
-__all__ = ["Recipients"]
-
 _WHILE_WAITING: Final = 0.003
 """Seconds until the next key is made. By then, the request has usually left."""
 

@@ -20,22 +20,7 @@ from keyquorum_core.causes import grouped
 from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Outcome, Statements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_runtime.timestamps import LAST_SECOND, utc
-
-__all__ = [
-    "Needs",
-    "Part",
-    "PartsReader",
-    "Report",
-    "WarningReader",
-    "absence_outcome",
-    "in_words",
-    "left_open",
-    "newest_outcome",
-    "not_known",
-    "review_steps",
-    "weakest",
-]
+from keyquorum_core.times import LAST_SECOND, utc
 
 _LOG = logging.getLogger("keyquorum")
 _STRENGTH: Final = (Outcome.FAILED, Outcome.UNKNOWN, Outcome.DECIDED, Outcome.IN_FORCE)

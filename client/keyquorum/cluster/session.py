@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from keyquorum_core.release.answers import Answers
     from keyquorum_core.release.job_binding import JobBinding
 
-__all__ = ["CONFIRM_GRACE", "ChangedError", "Session"]
-
 T = TypeVar("T")
 
 CONFIRM_GRACE = 3.0

@@ -16,8 +16,6 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
 
-__all__ = ["KnownDelegates", "require_still_delegated", "team_identity"]
-
 
 async def team_identity(changes: Changes, name: str, me: PublicIdentity) -> PublicIdentity | None:
     """The identity of the owner ``name``, or None if ``me`` is its heir. Raises ``UNKNOWN_OWNER``, ``DELEGATION`` and

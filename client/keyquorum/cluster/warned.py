@@ -8,8 +8,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-__all__ = ["collecting_warnings", "pass_on"]
-
 _MOST: Final = 20  # a task that a request has started can go on for a long time
 _COLLECTED: Final = ContextVar[list[str] | None]("collected warnings", default=None)
 

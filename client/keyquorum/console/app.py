@@ -32,8 +32,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.times import duration
 from keyquorum_runtime.listeners.http_listener import HttpListener
 
-__all__ = ["serving"]
-
 _PAGE_SECONDS: Final = 30.0
 _STATUS: Final = {"malformed": 400, "refused": 403, "state": 409}
 

@@ -12,8 +12,6 @@ from keyquorum.console.caller import Caller
 from keyquorum.console.rendering import render
 from keyquorum_core.errors import printable
 
-__all__ = ["ApprovalPages"]
-
 
 class ApprovalPages:
     """``say`` gets a line before each use of the owner's key, because a failed call may have sent a signature."""

@@ -10,8 +10,6 @@ from keyquorum.cluster.progress import Progress, ProgressCallback
 from keyquorum.cluster.warned import collecting_warnings
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 
-__all__ = ["Work", "unexpected"]
-
 T = TypeVar("T")
 
 

@@ -20,8 +20,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import require_in_date
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["Caller", "ConsoleClient"]
-
 _ROSTER_SECONDS: Final = 60
 
 

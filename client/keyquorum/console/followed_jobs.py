@@ -13,8 +13,6 @@ from keyquorum.jobs.outcomes.logs import UNFINISHED
 from keyquorum.jobs.outcomes.results import Result
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 
-__all__ = ["Followed", "Following"]
-
 _AGAIN: Final = "Reload the page."
 _JOBS: Final = 8
 _EVENTS: Final = 200

@@ -18,8 +18,6 @@ from keyquorum.console.holdings import listing
 from keyquorum.console.rendering import render
 from keyquorum_core.errors import printable
 
-__all__ = ["GrantPages"]
-
 
 class GrantPages:
     """``say`` gets a line before each use of the owner's key, because a failed call may have sent a signature."""

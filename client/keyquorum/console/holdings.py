@@ -18,8 +18,6 @@ from keyquorum.console.caller import Caller
 from keyquorum.console.rendering import render
 from keyquorum_runtime.outlook.prospects import Prospect
 
-__all__ = ["HoldingPages", "Listing", "Row", "listing"]
-
 _ROWS: Final = 100
 _WORST_FIRST: Final = ("fails", "unknown", "works", "ended")
 

@@ -25,8 +25,6 @@ from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import KEY_ID, check
 from keyquorum_core.errors import Reason, StateError
 
-__all__ = ["KeyOrders"]
-
 _PATIENCE: Final = 3.0  # seconds in which an error is shown next to the form, with all that was typed
 _KEPT: Final = 20
 _LONGEST: Final = 1 << 40

@@ -22,8 +22,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 
-__all__ = ["PolicyPage"]
-
 _TOPICS: Final = (Topic(POLICY_KIND), Topic(POLICY_KIND, "coordinator"))
 
 

@@ -10,10 +10,8 @@ from starlette.responses import HTMLResponse
 
 from keyquorum.admin.audit import charts
 from keyquorum_core.errors import printable
+from keyquorum_core.times import duration, span, utc
 from keyquorum_runtime.joining.differences import visible_rows
-from keyquorum_runtime.timestamps import duration, span, utc
-
-__all__ = ["render"]
 
 
 def _visible(value: object) -> object:

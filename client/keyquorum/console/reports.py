@@ -31,8 +31,6 @@ from keyquorum.console.rendering import render
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.disk.atomic import replace_file
 
-__all__ = ["Reports"]
-
 _SANDBOX: Final = "sandbox allow-downloads; default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'"
 _PERIODS: Final = {
     "1d": "Last day",

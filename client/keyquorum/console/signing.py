@@ -20,8 +20,6 @@ from keyquorum.cluster.report import Needs, in_words, left_open
 from keyquorum.console.caller import Caller
 from keyquorum.console.rendering import render
 
-__all__ = ["Signing"]
-
 _DECISION_SECONDS: Final = 10
 
 

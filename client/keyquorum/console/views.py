@@ -19,8 +19,6 @@ from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
-__all__ = ["Views"]
-
 _ROWS: Final = 50
 _RECENT_JOBS: Final = 100
 _JOBS_SECONDS: Final = 5.0

@@ -11,8 +11,6 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1.coordinator_pb2 import CheckClassificationRequest, CheckClassificationResponse
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["check_classification", "check_header", "check_with_profile"]
-
 _LOG = logging.getLogger("keyquorum")
 
 

@@ -23,8 +23,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 if TYPE_CHECKING:
     from keyquorum.data.file_ids import BodyCheck
 
-__all__ = ["confirm", "decrypt", "describe_own", "encrypt", "ids_of", "read_header", "rewrap"]
-
 
 class _Format(Protocol):
     """What the module of each format does with an existing file. ``found`` is the result of its ``read``."""

@@ -11,8 +11,6 @@ from keyquorum_core.job.artifact import plaintext_size
 if TYPE_CHECKING:
     from keyquorum_core.job.data_file import DataHeader
 
-__all__ = ["DEFAULT_NAME", "NO_KEY_CHECK", "DataFile"]
-
 DEFAULT_NAME = "files"
 NO_KEY_CHECK = bytes(16)
 """What programs of release 0.2 get as the key check of a sealed data set, which has none."""

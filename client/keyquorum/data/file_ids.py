@@ -35,19 +35,6 @@ from keyquorum_protos.v1.data_notices_pb2 import ListDependentsRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.rpc.claimed import shown
 
-__all__ = [
-    "BodyCheck",
-    "Nowhere",
-    "Scan",
-    "keeps_header_id",
-    "may_end_header_id",
-    "note_path",
-    "registered_ids",
-    "remember",
-    "scan",
-    "unmatched",
-]
-
 _LOG = logging.getLogger("keyquorum")
 
 

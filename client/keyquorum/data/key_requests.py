@@ -28,8 +28,6 @@ from keyquorum_core.derivation import Combination
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest, sign_key_request
 
-__all__ = ["derive", "make_request", "require_confirmed", "warn_if_recoverable", "with_epoch"]
-
 _LOG = logging.getLogger("keyquorum")
 REQUEST_LIFETIME = 600  # seconds, enough to repeat the request after the coordinator has restarted
 

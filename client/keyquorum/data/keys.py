@@ -21,7 +21,7 @@ from typing import Self
 from keyquorum.cluster.files.known_keys import KnownKeys
 from keyquorum.cluster.files.streams import DataSink, DataSource, open_file, reading, writing
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
-from keyquorum.data.file import DEFAULT_NAME, DataFile
+from keyquorum.data.file import DataFile
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum.data.sealed.file import decrypt_sealed, is_sealed, read_sealed, replace_header, rewound
 from keyquorum.data.sealed.opening import open_header, rewrap_header
@@ -42,8 +42,6 @@ from keyquorum_core.job.data_file import (
 )
 from keyquorum_core.job.data_notice import HEADER_PREFIX, content_file
 from keyquorum_runtime.disk.atomic import atomic_file
-
-__all__ = ["DEFAULT_NAME", "DataKey", "DataSink", "DataSource", "encrypt_by_content", "remaining"]
 
 _COPY_BYTES = 1 << 20
 

@@ -48,8 +48,6 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["Listing", "has_ended", "ledger_report", "revocation_report", "with_entry"]
-
 _ATTEMPTS: Final = 12
 _ENDS_TO_CHECK: Final = 16
 _WHEN_DECIDED: Final = "Repeat the command when the missing custodians are back. Until then, the rights may go on."

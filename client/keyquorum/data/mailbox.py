@@ -11,8 +11,6 @@ from keyquorum_protos.v1.reviews_pb2 import ReviewDocument
 from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsStub
 from keyquorum_runtime.rpc.claimed import ignored
 
-__all__ = ["publish_mailbox"]
-
 
 async def publish_mailbox(session: Session) -> None:
     """A failure is ignored: older coordinators lack the call, and a sender is told if the key is missing."""

@@ -21,19 +21,6 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 
-__all__ = [
-    "data_set_in",
-    "is_trusted",
-    "means_another",
-    "no_data_set",
-    "require_listed_key",
-    "require_meant",
-    "require_same_key",
-    "require_undisputed",
-    "warn_of_disputes",
-    "warn_of_other_meanings",
-]
-
 _LOG = logging.getLogger("keyquorum")
 
 

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from keyquorum.data.keys import DataKey
     from keyquorum.data.small.cipher import AsyncCipher
 
-__all__ = ["DataMethods"]
-
 
 class DataMethods:
     """Keys for the owner's data, and files that are encrypted with them."""

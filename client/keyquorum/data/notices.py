@@ -23,8 +23,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.data_notice import DEREGISTER, MAX_FILES, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 
-__all__ = ["Notices", "notice_report", "notify", "track", "tracked", "tracked_move", "tracked_replacement"]
-
 _LOG = logging.getLogger("keyquorum")
 
 

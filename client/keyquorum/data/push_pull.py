@@ -30,8 +30,6 @@ from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.uncached import PAGE, write_uncached
 
-__all__ = ["pull", "push", "start_of_body"]
-
 _MAX_CONNECTIONS: Final = 64
 _LOG = logging.getLogger("keyquorum")
 

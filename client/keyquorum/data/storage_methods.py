@@ -37,8 +37,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
 
-__all__ = ["StorageMethods"]
-
 _LOG = logging.getLogger("keyquorum")
 
 _ONLY_NAME_REMOVED = (

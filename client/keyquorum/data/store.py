@@ -24,13 +24,11 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import REGISTER
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import LAST_SECOND
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_protos.v1.sealing_pb2 import FindDataRequest
 from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts, to_verify
-from keyquorum_runtime.timestamps import LAST_SECOND
-
-__all__ = ["DataSet", "Entry", "Store", "stored_id"]
 
 _LISTING_SECONDS: Final = 1800.0  # for calls that list or delete all objects of a data set
 _LOG = logging.getLogger("keyquorum")

@@ -13,8 +13,6 @@ from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["label_of", "require_unused", "some_of"]
-
 _NAMED: Final = 8
 _LOG = logging.getLogger("keyquorum")
 

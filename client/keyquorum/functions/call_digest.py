@@ -27,8 +27,6 @@ from keyquorum.calls.project import Project
 from keyquorum.calls.variables import CACHED, class_variables
 from keyquorum_core.encoding.transcript import H
 
-__all__ = ["call_digest"]
-
 _LABEL = "keyquorum/v1/function-call"
 
 

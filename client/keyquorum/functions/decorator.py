@@ -39,8 +39,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, printable
 from keyquorum_core.job.job_name import MAX_NAME
 from keyquorum_core.job.manifest import Resources
 
-__all__ = ["JobFunction", "job"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 _SAMPLES = SampleWarning()

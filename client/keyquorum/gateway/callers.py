@@ -19,8 +19,6 @@ from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["add_caller", "remove_caller"]
-
 
 def add_caller(
     path: Path,

@@ -15,8 +15,6 @@ from keyquorum import __version__
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_runtime.system.logs import report
 
-__all__ = ["Call", "CallLog", "Metrics", "status_of", "typed"]
-
 _BUCKETS: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0)
 _BAD_CIPHERTEXT: Final = frozenset({Reason.UNSEAL, Reason.UNKNOWN_KEY, Reason.EPOCH, Reason.KEY_STATE})
 _UNDECIDED: Final = frozenset(

@@ -17,8 +17,6 @@ from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.release.slots import Scope
 
-__all__ = ["ACTIONS", "MAX_CONFIG", "Caller", "GatewayConfig", "KeySettings", "Options", "parse_config", "token_digest"]
-
 ACTIONS: Final = ("encrypt", "decrypt", "rewrap")
 MAX_CONFIG: Final = 1 << 20
 _MAX_KEYS: Final = 256

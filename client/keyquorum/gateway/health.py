@@ -12,8 +12,6 @@ from keyquorum import __version__
 from keyquorum.gateway.http import Head, Response
 from keyquorum.gateway.keys import Keyring
 
-__all__ = ["health"]
-
 _NAME: Final = "keyquorum-gateway"
 _STATUS_WITH_BODY: Final = re.compile(r"(?!204|304)[2-5][0-9][0-9]")
 

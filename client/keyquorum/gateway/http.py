@@ -22,8 +22,6 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, MalformedError, Reason, UnavailableError
 
-__all__ = ["MAX_BODY", "Application", "Connection", "Head", "HttpServer", "Response", "busy"]
-
 MAX_BODY: Final = 1 << 20
 MAX_HEAD: Final = 16 << 10
 MAX_CONNECTIONS: Final = 256

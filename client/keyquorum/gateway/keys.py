@@ -18,8 +18,6 @@ from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Keyring", "ServedKey"]
-
 _RETRY_SECONDS: Final = 10.0
 _AT_ONCE: Final = 4
 

@@ -12,8 +12,6 @@ from keyquorum.data.classifications import check_classification
 from keyquorum.gateway.config import KeySettings
 from keyquorum_core.errors import KeyquorumError, Reason
 
-__all__ = ["check_keys"]
-
 _SECONDS: Final = 10
 
 

@@ -23,8 +23,6 @@ from keyquorum_core.release.ciphertext import OVERHEAD, Header
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as pb
 from keyquorum_protos.v1 import kubernetes_kms_pb2_grpc as rpc
 
-__all__ = ["KmsPlugin", "serving_kubernetes"]
-
 _MAX_CIPHERTEXT: Final = 1024  # the API server refuses a longer one
 _CODES: Final = {
     400: grpc.StatusCode.INVALID_ARGUMENT,

@@ -11,8 +11,6 @@ from keyquorum.gateway.http import Head, Response
 from keyquorum.gateway.keys import Keyring
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["Probes"]
-
 _TEXT: Final = "text/plain; charset=utf-8"
 
 

@@ -22,8 +22,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["serving"]
-
 _KEPT_SLOTS: Final = 4000  # for all keys together; each takes 3 KiB
 _QUOTA_SECONDS: Final = 10
 _TEAM_SECONDS: Final = 60

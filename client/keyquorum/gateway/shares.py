@@ -13,8 +13,6 @@ from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedEr
 from keyquorum_core.release.allowance import Allowance, reserve_of
 from keyquorum_core.times import duration
 
-__all__ = ["Shares"]
-
 _ELSEWHERE: Final = ""
 """The caller that stands for the owner's other programs, and for the gateway's own checks."""
 _NOT_RELEASED: Final = (403, 429, 503)

@@ -13,8 +13,6 @@ from keyquorum_runtime.disk.file_stamps import Stamp, stamp_of
 from keyquorum_runtime.listeners.ports import parse_address
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["UNIX", "ServerTls", "check_private", "clear_socket", "listen"]
-
 UNIX: Final = "unix:"
 
 

@@ -28,8 +28,6 @@ from keyquorum.gateway.transit_bodies import (
 )
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 
-__all__ = ["Transit"]
-
 _MAX_CALLS: Final = 128
 _MAX_BATCHED: Final = 3 * MAX_BATCH
 """The items of all batches that are in progress."""

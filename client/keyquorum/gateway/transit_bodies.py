@@ -13,15 +13,6 @@ from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.release.ciphertext import epoch_of
 
-__all__ = [
-    "MAX_BATCH",
-    "Item",
-    "TransitRequest",
-    "ciphertext_members",
-    "read_creation",
-    "read_request",
-]
-
 MAX_BATCH: Final = 1000
 _MAX_CONTAINERS: Final = 20 * MAX_BATCH
 _CONTEXT_LABEL: Final = "keyquorum/v1/gateway-context"

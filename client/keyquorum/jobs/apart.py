@@ -25,9 +25,11 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.digests import LARGE_BYTES
-from keyquorum.jobs.folders.folder import FolderFile, JobFolder, JobSettings
+from keyquorum.jobs.folders.folder import JobFolder
+from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum.jobs.transfer import upload
 from keyquorum.jobs.upload_turns import UploadTurn
@@ -41,8 +43,6 @@ from keyquorum_core.job.manifest import Manifest, Subject
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.rpc.claimed import hint
-
-__all__ = ["Apart", "forget_parts"]
 
 APART_BYTES = 32 << 20  # fewer bytes are sent faster than they are looked up
 _NOTES: Final = "uploads"

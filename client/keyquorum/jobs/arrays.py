@@ -18,8 +18,9 @@ from typing import Final
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.progress import ProgressCallback, silent
+from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packages import wheels_for
-from keyquorum.jobs.folders.folder import FolderFile, JobFolder, read_folder
+from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.idempotency import files_digest
 from keyquorum.jobs.job import ARRAY_INDEX
 from keyquorum.jobs.outcomes.verify import OpenedJob
@@ -28,8 +29,6 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.attachments import SHARED, SharedBundle
 from keyquorum_core.job.manifest import Subject
-
-__all__ = ["ArrayFolder", "indexes_of", "submit_all"]
 
 MAX_ARRAY: Final = 10_000
 _AT_ONCE: Final = 8

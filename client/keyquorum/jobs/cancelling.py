@@ -18,8 +18,6 @@ from keyquorum_core.encoding.names import JOB_ID, normalise_name
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["cancel_abandoned", "cancel_job"]
-
 _LOG = logging.getLogger("keyquorum")
 _ABANDONED_SECONDS = 20.0  # a person has pressed Ctrl-C, and waits
 _HEAD_START_SECONDS = 3.0

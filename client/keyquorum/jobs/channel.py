@@ -24,8 +24,6 @@ from keyquorum_protos.v1.channels_pb2_grpc import ChannelsStub
 from keyquorum_runtime.caller.channel import HANDSHAKE_SECONDS, Channel, Stream
 from keyquorum_runtime.rpc.claimed import as_claimed
 
-__all__ = ["AttestedChannel", "Dialer", "Proven"]
-
 _OPEN_CHANNELS_SECONDS = 366 * 86400.0  # a connection is closed after its last channel
 
 

@@ -19,7 +19,8 @@ from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.sealed.opening import open_header
 from keyquorum.jobs.folders.digests import digests_of
-from keyquorum.jobs.folders.folder import JobFolder, JobSettings
+from keyquorum.jobs.folders.folder import JobFolder
+from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.queue import too_old
 from keyquorum_core.crypto.signing import Identity
@@ -30,8 +31,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint, parts, to_verify
-
-__all__ = ["CallKey", "Idempotency", "check_key", "content_of", "files_digest"]
 
 MAX_KEY: Final = 1024
 """Characters."""

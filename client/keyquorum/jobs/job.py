@@ -17,19 +17,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
-__all__ = [
-    "ARRAY_INDEX",
-    "FINAL_STATES",
-    "STATES",
-    "Job",
-    "JobEvent",
-    "event_from_wire",
-    "in_words",
-    "job_from_wire",
-    "name_of",
-    "own_manifest",
-]
-
 ARRAY_INDEX = "KEYQUORUM_ARRAY_INDEX"
 FINAL_STATES = frozenset({"completed", "failed", "cancelled", "expired"})
 STATES = FINAL_STATES | {"submitted", "opened", "ready", "claimed", "attesting", "running", "uploading"}

@@ -18,8 +18,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_runtime.disk.atomic import replace_file
 
-__all__ = ["RootCache"]
-
 _MAX_FILE = 1 << 20
 
 

@@ -26,9 +26,9 @@ from keyquorum.jobs.apart import Apart, forget_parts
 from keyquorum.jobs.arrays import ArrayFolder, indexes_of, submit_all
 from keyquorum.jobs.cancelling import cancel_job
 from keyquorum.jobs.folders.attachments.packages import wheels_for
-from keyquorum.jobs.folders.folder import JobFolder, JobSettings, read_folder
+from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.folders.regions import Regions
-from keyquorum.jobs.folders.settings import CONTENTS
+from keyquorum.jobs.folders.settings import CONTENTS, JobSettings
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.idempotency import Idempotency, check_key, content_of, files_digest
@@ -74,8 +74,6 @@ from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
 from keyquorum_runtime.tracing import ROOT, Span
-
-__all__ = ["JobMethods"]
 
 _LOG = logging.getLogger("keyquorum")
 TRANSFERS = 8  # submits at the same time, and as many downloads; the others wait for their turn

@@ -18,8 +18,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import ignored
 
-__all__ = ["NewestEpoch", "OutdatedError"]
-
 T = TypeVar("T")
 _NOT_NEWEST = "its epoch was not confirmed as the newest"
 _CANCEL_SECONDS = 5.0

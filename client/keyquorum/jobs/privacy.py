@@ -19,8 +19,6 @@ from keyquorum_core.policy.facts import EVERY_CLASSIFICATION
 from keyquorum_protos.v1.coordinator_pb2 import CustodianHealth
 from keyquorum_protos.v1.custodian_pb2 import DescribeResponse
 
-__all__ = ["choose_form", "with_form"]
-
 _LOG = logging.getLogger("keyquorum")
 
 

@@ -33,8 +33,6 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.private import find_private, reveal
 from keyquorum_runtime.disk.atomic import replace_file
 
-__all__ = ["PrivateParts"]
-
 _HEAD_BYTES: Final = 4 << 20  # the private part's name sorts before nearly all others
 _HEAD_SECONDS: Final = 10.0
 

@@ -15,8 +15,6 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, to_verify
 
-__all__ = ["list_jobs", "priority_of", "require_kept", "too_old"]
-
 _PAGE = 1000
 _MOST_SEARCHED = 100_000  # a coordinator could list jobs without end
 

@@ -21,8 +21,10 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.sealed.opening import sealing_key_of
 from keyquorum.data.sealed.sealing import describe
 from keyquorum.jobs.apart import Apart
+from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.bundling import EncryptedFolder
-from keyquorum.jobs.folders.folder import FolderFile, JobFolder, JobSettings
+from keyquorum.jobs.folders.folder import JobFolder
+from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -47,21 +49,10 @@ from keyquorum_core.job.manifest import (
 from keyquorum_core.job.private import conceal
 from keyquorum_core.job.provenance import Provenance, ProvenanceStatement
 from keyquorum_core.release.job_binding import JobBinding
+from keyquorum_core.times import between, moment
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.claimed import Claimed
-from keyquorum_runtime.timestamps import between, moment
-
-__all__ = [
-    "DEFAULT_WINDOW",
-    "KeyToSeal",
-    "PreparedJob",
-    "key_for_team",
-    "prepare",
-    "read_statements",
-    "resources_of",
-    "send",
-]
 
 DEFAULT_WINDOW = 24 * 3600
 _MOST_ENCLOSED = 1 << 20

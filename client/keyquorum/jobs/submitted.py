@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from keyquorum.jobs.job import Job
 
-__all__ = ["SubmittedJob"]
-
 
 @dataclass(frozen=True, slots=True)
 class SubmittedJob:

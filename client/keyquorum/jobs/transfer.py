@@ -25,8 +25,6 @@ from keyquorum_runtime.caller.transfer import Pieces, Transfer
 from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import Backoff
 
-__all__ = ["Outgoing", "download", "upload", "waiting"]
-
 PATIENCE_SECONDS = 120.0  # how long to try without getting further, even if the job's time window has ended
 STALL_SECONDS = 120.0  # a store may compute the digest of a large upload before it answers
 

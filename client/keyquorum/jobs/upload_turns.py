@@ -16,8 +16,6 @@ from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.progress import WAITING, Progress, ProgressCallback, Stage
 from keyquorum_core.errors import StateError, UnavailableError
 
-__all__ = ["UploadTurn"]
-
 STALLED_SECONDS: Final = 120.0
 """A task that makes no progress for so long no longer holds up the others."""
 _LOOK_SECONDS: Final = 0.1

@@ -12,8 +12,6 @@ from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import shown
 
-__all__ = ["log_reasons", "logged_waits", "reason_of"]
-
 _LOG = logging.getLogger("keyquorum")
 FIRST_SECONDS = 10.0
 """Most jobs start sooner, and then nothing is asked or logged."""

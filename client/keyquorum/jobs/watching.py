@@ -15,8 +15,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.retry import Backoff, may_pass
 
-__all__ = ["events_of"]
-
 _SILENT_SECONDS = 60.0
 
 

@@ -11,8 +11,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, ignored
 
-__all__ = ["OlderNewEpoch", "OlderOutcomes"]
-
 
 class OlderNewEpoch(NewEpoch):
     def ask_with(self, request: pb.RunCeremonyRequest) -> None:

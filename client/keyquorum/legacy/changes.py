@@ -10,8 +10,6 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["NoChanges"]
-
 
 class _NoStatements(Statements):
     """Each topic is empty. On everything else, no quorum agrees."""

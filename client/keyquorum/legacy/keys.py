@@ -9,8 +9,6 @@ from keyquorum.cluster.held_epochs import KeyLists
 from keyquorum.cluster.keys import KeyRecord, KeyStates
 from keyquorum_core.changes.agreement import Statements
 
-__all__ = ["OlderKeyLists", "OlderKeyStates"]
-
 
 class OlderKeyStates(KeyStates):
     def as_stated(self, found: KeyRecord, statements: Statements) -> tuple[KeyRecord, bool]:

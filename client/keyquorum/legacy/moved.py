@@ -2,15 +2,10 @@
 
 from typing import Final
 
-__all__ = ["MODULES", "NAMES"]
-
 MODULES: Final = {
     "keyquorum._operator_methods": "keyquorum.cluster.session",
     "keyquorum.arguments": "keyquorum.cluster.arguments",
     "keyquorum.audit": "keyquorum.admin.audit",
-    "keyquorum.functions.program": "keyquorum.calls.program",
-    "keyquorum.functions.values": "keyquorum.calls.values",
-    "keyquorum.cli.ui.durations": "keyquorum_runtime.terminal.durations",
     "keyquorum.cli.attest": "keyquorum.cli.hardware.attest",
     "keyquorum.cli.audit": "keyquorum.cli.auditors.audit",
     "keyquorum.cli.ceremony": "keyquorum.cli.operators.ceremony",
@@ -41,6 +36,7 @@ MODULES: Final = {
     "keyquorum.cli.roster_change": "keyquorum.cli.operators.roster_change",
     "keyquorum.cli.seal": "keyquorum.cli.owners.seal",
     "keyquorum.cli.service": "keyquorum.cli.owners.service",
+    "keyquorum.cli.ui.durations": "keyquorum_runtime.terminal.durations",
     "keyquorum.cli.witness": "keyquorum.cli.auditors.witness",
     "keyquorum.cli.worker": "keyquorum.cli.owners.worker",
     "keyquorum.collateral": "keyquorum.admin.collateral",
@@ -51,6 +47,8 @@ MODULES: Final = {
     "keyquorum.data.sealed.sections": "keyquorum.jobs.packed.sections",
     "keyquorum.data.services": "keyquorum.jobs.services",
     "keyquorum.files": "keyquorum.cluster.files",
+    "keyquorum.functions.program": "keyquorum.calls.program",
+    "keyquorum.functions.values": "keyquorum.calls.values",
     "keyquorum.inbox.decisions": "keyquorum.admin.inbox.decisions",
     "keyquorum.inbox.declaration": "keyquorum.admin.inbox.declaration",
     "keyquorum.inbox.items": "keyquorum.admin.inbox.items",
@@ -81,6 +79,11 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum.admin.audit.events": {
         "Kind": "keyquorum.admin.audit.events:EventKind",
     },
+    "keyquorum.admin.audit.page": {
+        "STYLE": "keyquorum.admin.report_pages:STYLE",
+        "table": "keyquorum.admin.report_pages:table",
+        "time_of": "keyquorum.admin.report_pages:time_of",
+    },
     "keyquorum.admin.inbox.items": {
         "Tray": "keyquorum.admin.inbox.items:OperatorView",
     },
@@ -90,6 +93,21 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum.admin.operators.revocations": {
         "Held": "keyquorum.admin.operators.revocations:HeldRevocations",
     },
+    "keyquorum.admin.operators.roster_review": {
+        "certificate_facts": "keyquorum_runtime.joining.differences:certificate_facts",
+        "changes": "keyquorum_runtime.joining.differences:changes",
+    },
+    "keyquorum.admin.operators.rosters": {
+        "follow_profile": "keyquorum.cluster.profile:follow_profile",
+        "operators_file": "keyquorum_core.operators.roster:operators_file",
+        "pins_of": "keyquorum.cluster.profile:pins_of",
+    },
+    "keyquorum.admin.status.findings": {
+        "Finding": "keyquorum_runtime.outlook.findings:Finding",
+    },
+    "keyquorum.cluster.arguments": {
+        "UNITS": "keyquorum_core.times:UNITS",
+    },
     "keyquorum.cluster.session": {
         "ClusterClient": "keyquorum.aio:AsyncClient",
     },
@@ -98,6 +116,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "open_key": "keyquorum.data.formats.keyed:open_key",
     },
     "keyquorum.data.keys": {
+        "DEFAULT_NAME": "keyquorum.data.file:DEFAULT_NAME",
+        "DataSink": "keyquorum.cluster.files.streams:DataSink",
+        "DataSource": "keyquorum.cluster.files.streams:DataSource",
         "read_header": "keyquorum.data.encryption:read_header",
     },
     "keyquorum.data.methods": {
@@ -105,6 +126,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "keyquorum.data.storage_methods": {
         "StorageClient": "keyquorum.aio:AsyncClient",
+    },
+    "keyquorum.jobs.folders.folder": {
+        "FolderFile": "keyquorum.jobs.folders.attachments.file:FolderFile",
+        "JobSettings": "keyquorum.jobs.folders.settings:JobSettings",
     },
     "keyquorum.jobs.grants.methods": {
         "SealingClient": "keyquorum.aio:AsyncClient",
@@ -116,7 +141,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "gather": "keyquorum.cluster.asking:gather",
     },
     "keyquorum.prepare.mapping": {
+        "MappingHeader": "keyquorum.data.formats.mapping_header:MappingHeader",
         "MappingWriter": "keyquorum.prepare.mapping_writer:MappingWriter",
+        "read_header": "keyquorum.data.formats.mapping_header:read_header",
     },
     "keyquorum.prepare.running": {
         "Prepared": "keyquorum.prepare.result:PreparedData",

@@ -16,8 +16,6 @@ from keyquorum_core.errors import Reason, RefusedError
 if TYPE_CHECKING:
     from keyquorum_core.operators.roster import Roster
 
-__all__ = ["OLDER_PARTS", "Protocol", "protocol_of", "skipped_if_older"]
-
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _Feature = Literal["approvals", "migrations", "reports of backups", "small secrets", "teams", "transfers", "workloads"]

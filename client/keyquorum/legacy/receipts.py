@@ -21,8 +21,6 @@ from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["OlderNotices", "require_receipts", "revoke_grant"]
-
 
 class OlderNotices(Notices):
     async def require_epoch(self, key_id: str, epoch: int) -> None:

@@ -16,8 +16,6 @@ from keyquorum_core.operators.bulletin import check_cluster_id
 from keyquorum_protos.v1.coordinator_pb2 import AcceptRevocationsRequest
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["OlderRevocationLists"]
-
 
 class OlderRevocationLists(RevocationLists):
     async def newest(self, held: HeldRevocations) -> HeldRevocations:

@@ -27,8 +27,6 @@ from keyquorum.migration.moves import Moves
 from keyquorum.migration.outcome import Migration, MigrationItem
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["MigrationMethods"]
-
 _PAUSES: Final = (0.5, 1.5)
 """Seconds between looks at what is still registered. A custodian outside the quorum may be a moment behind."""
 

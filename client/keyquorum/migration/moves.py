@@ -25,8 +25,6 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
 from keyquorum_runtime.disk.outputs import replace_output
 
-__all__ = ["Moves"]
-
 
 class Moves:
     """Moves things to the epoch with this number. Each method returns a sentence about what it has done."""

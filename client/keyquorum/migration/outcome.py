@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import asdict, dataclass, field
 
-__all__ = ["Migration", "MigrationItem"]
-
 
 @dataclass(frozen=True, slots=True)
 class MigrationItem:

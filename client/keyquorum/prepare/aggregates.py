@@ -28,8 +28,6 @@ from keyquorum.prepare.pipeline import MICRO, Aggregate
 from keyquorum.prepare.transforms import labels, numbers, plain
 from keyquorum_core.errors import Reason, RefusedError, StateError
 
-__all__ = ["RESULT_SCHEMA", "Released", "Statistic", "release"]
-
 _MOST: Final = 2**62
 RESULT_SCHEMA: Final = pa.schema(
     [

@@ -26,11 +26,9 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
-    from keyquorum.prepare.mapping import MappingHeader
+    from keyquorum.data.formats.mapping_header import MappingHeader
     from keyquorum.prepare.result import PreparedData
     from keyquorum.prepare.running import PrepareKeys
-
-__all__ = ["check", "detokenize", "prepare"]
 
 _Path = str | os.PathLike[str]
 TOOL = f"keyquorum {version('keyquorum')}"
@@ -111,7 +109,7 @@ def _owner(profile: Profile, passphrase: PassphraseSource) -> LoadedKeys:
 def _keys(
     profile: Profile, passphrase: PassphraseSource, name: str, settings: KeySettings, progress: ProgressCallback
 ) -> PrepareKeys:
-    from keyquorum.prepare.mapping import MappingHeader
+    from keyquorum.data.formats.mapping_header import MappingHeader
     from keyquorum.prepare.running import PrepareKeys
 
     with Client(profile, passphrase=passphrase) as client:
@@ -168,7 +166,8 @@ def detokenize(
     that is not in the mapping.
     """
     require("pyarrow", "numpy")
-    from keyquorum.prepare.mapping import read_header, read_mapping
+    from keyquorum.data.formats.mapping_header import read_header
+    from keyquorum.prepare.mapping import read_mapping
     from keyquorum.prepare.reversal import replace_tokens
 
     own = profile if isinstance(profile, Profile) else load_profile(profile)

@@ -19,8 +19,6 @@ from typing import Final
 from keyquorum_core.encoding.names import KEY_ID, check
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 
-__all__ = ["Budget", "PrivacyLedger", "Spending", "ledger_path"]
-
 _WAIT_SECONDS: Final = 30.0
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS budget (dataset TEXT PRIMARY KEY, epsilon_micro INTEGER NOT NULL CHECK (epsilon_micro > 0))

@@ -6,8 +6,6 @@ from importlib.util import find_spec
 
 from keyquorum_runtime.extras import MissingExtraError
 
-__all__ = ["require"]
-
 
 def require(*modules: str) -> None:
     """Raises :class:`UnavailableError` (``UNSUPPORTED``) unless all modules are installed."""

@@ -10,8 +10,6 @@ from typing import Final
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["SEPARATORS", "SPACES", "InputSettings", "normal"]
-
 SEPARATORS: Final = (",", ";", "\t", "|")
 SPACES: Final = "\0\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000\ufeff" + "".join(
     map(chr, range(0x2000, 0x200C))

@@ -8,12 +8,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import BinaryIO, Final
 
-from keyquorum.data.formats.mapping_header import MAGIC, MappingHeader, read_header
+from keyquorum.data.formats.mapping_header import MappingHeader
 from keyquorum.prepare.string_stream import read_batches
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader
-
-__all__ = ["COLUMNS", "MAGIC", "MappingHeader", "read_header", "read_mapping"]
 
 COLUMNS: Final = ("domain", "token", "value")
 

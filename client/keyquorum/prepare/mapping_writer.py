@@ -8,7 +8,8 @@ from typing import Any, BinaryIO, Final
 import pyarrow as pa
 import pyarrow.ipc as ipc
 
-from keyquorum.prepare.mapping import COLUMNS, MappingHeader
+from keyquorum.data.formats.mapping_header import MappingHeader
+from keyquorum.prepare.mapping import COLUMNS
 from keyquorum_core.job.artifact import EncryptingWriter
 
 _SCHEMA: Final = pa.schema([(name, pa.string()) for name in COLUMNS])

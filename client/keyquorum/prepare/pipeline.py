@@ -24,21 +24,6 @@ from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = [
-    "Aggregate",
-    "Column",
-    "Drop",
-    "Generalise",
-    "Keep",
-    "KeySettings",
-    "Mask",
-    "Pipeline",
-    "Projection",
-    "Tokenize",
-    "load_pipeline",
-    "parse_pipeline",
-]
-
 MAX_PIPELINE: Final = 1 << 20
 MAX_COLUMNS: Final = 1024
 MICRO: Final = 1_000_000

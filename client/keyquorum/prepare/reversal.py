@@ -17,8 +17,6 @@ from keyquorum.prepare.transforms import plain
 from keyquorum.prepare.writing import format_of, writing
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["replace_tokens"]
-
 _UNCHANGED = InputSettings(normal_form="none", blank_rows="keep", last_row="data")
 
 

@@ -22,9 +22,9 @@ import pyarrow as pa
 
 from keyquorum.cluster.files.outputs import outputs
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum.data.formats.mapping_header import MappingHeader
 from keyquorum.prepare.budget import Budget, PrivacyLedger, Spending
 from keyquorum.prepare.extra import require
-from keyquorum.prepare.mapping import MappingHeader
 from keyquorum.prepare.mapping_writer import MappingWriter
 from keyquorum.prepare.pipeline import Column, Drop, Generalise, Keep, Mask, Pipeline, Tokenize
 from keyquorum.prepare.reading.sources import Input
@@ -39,8 +39,6 @@ from keyquorum_core.job.provenance import ProvenanceStatement
 
 if TYPE_CHECKING:
     from keyquorum.prepare.aggregates import Statistic
-
-__all__ = ["PrepareKeys", "columns_out", "open_input", "run", "statement_path"]
 
 
 @dataclass(frozen=True, repr=False)

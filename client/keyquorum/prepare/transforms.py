@@ -19,8 +19,6 @@ from keyquorum.prepare.pipeline import Column, Generalise, Keep, Mask, Projectio
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["TOKEN_DIGITS", "Tokenizer", "finite", "generaliser", "mask", "projector"]
-
 TOKEN_DIGITS: Final = 32
 Transform = Callable[[Any], Any]
 

@@ -16,8 +16,6 @@ import pyarrow.parquet as pq
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 
-__all__ = ["Sink", "format_of", "writing"]
-
 FORMATS: Final = {".parquet": "parquet", ".arrow": "arrow", ".feather": "arrow", ".csv": "csv"}
 _FORMULA: Final = r"^\s*(=|[-+@].*[^\d\s.,eE+-])"
 """What a spreadsheet would evaluate. A signed number is harmless."""

@@ -28,8 +28,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import SealedKey
 
-__all__ = ["FIRST_LINES", "AgeHeader", "locked_age_file"]
-
 _VERSION: Final = b"age-encryption.org/v1\n"
 _BEGIN: Final = b"-----BEGIN AGE ENCRYPTED FILE-----"
 _END: Final = b"-----END AGE ENCRYPTED FILE-----"

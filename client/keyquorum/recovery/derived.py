@@ -9,14 +9,13 @@ from pathlib import Path
 from typing import BinaryIO, Final, cast
 
 from keyquorum.cluster.files.streams import open_file
-from keyquorum.prepare.mapping import read_header, read_mapping
+from keyquorum.data.formats.mapping_header import read_header
+from keyquorum.prepare.mapping import read_mapping
 from keyquorum.recovery.locked import Locked, require_owner, write_plaintext
 from keyquorum_core.derivation import PURPOSES
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import NamedKey
-
-__all__ = ["locked_key", "locked_mapping"]
 
 _DERIVED: Final = re.compile(r"([^:]+):([0-9]{1,15}):([^:]+):([^:]+)(?::([0-9a-f]{32}))?")
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from keyquorum.cluster.files.streams import open_file, writing
 from keyquorum.cluster.progress import silent
+from keyquorum.data.formats.mapping_header import MAGIC as MAPPING_MAGIC
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed
-from keyquorum.prepare.mapping import MAGIC as MAPPING_MAGIC
 from keyquorum.recovery import age_file
 from keyquorum.recovery.derived import locked_mapping
 from keyquorum.recovery.locked import Locked, first_that_opens, remarks_on, require_owner
@@ -23,8 +23,6 @@ from keyquorum_core.job import data_file
 from keyquorum_core.job.artifact import decrypt_stream
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import NamedKey, SealedKey
-
-__all__ = ["locked_file"]
 
 _SUFFIXES: Final = (".kqs", ".kqd", ".kq", ".age")
 _FRONT_BYTES: Final = 1 << 16

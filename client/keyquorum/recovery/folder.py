@@ -23,8 +23,6 @@ from keyquorum_core.recovery.request import Cover, Request, write_request
 from keyquorum_runtime.disk.atomic import publish, replace_file, sync_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Outcome", "RecoveryFolder"]
-
 _MAX_OUTPUTS: Final = 1 << 30
 
 

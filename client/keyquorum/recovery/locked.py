@@ -15,8 +15,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import Item, SealedKey
 
-__all__ = ["Locked", "first_that_opens", "remarks_on", "require_owner", "vouched_for", "write_plaintext"]
-
 _Choice = TypeVar("_Choice")
 _Key = TypeVar("_Key")
 

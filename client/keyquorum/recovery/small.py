@@ -19,8 +19,6 @@ from keyquorum_core.release.ciphertext import VERSION, Header, SlotKey
 from keyquorum_core.release.slots import Scope
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Labels", "locked_secrets"]
-
 _MAX_FILE: Final = 64 << 20
 _VAULT_PREFIX: Final = b"vault:"
 

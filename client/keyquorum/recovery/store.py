@@ -37,8 +37,6 @@ from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordN
 from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["locked_in_store"]
-
 _Value = TypeVar("_Value")
 _ARTIFACTS: Final = "artifacts"
 _PIECE: Final = 1 << 20

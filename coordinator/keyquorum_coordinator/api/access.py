@@ -12,10 +12,10 @@ from __future__ import annotations
 from keyquorum_coordinator.jobs.admission import (
     facts_of,
 )
-from keyquorum_coordinator.jobs.stored.artifacts import WriteRight
 from keyquorum_coordinator.jobs.stored.moves import not_found
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.stored.uploads import WriteRight
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
@@ -24,8 +24,6 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_runtime.rpc.guard import Peer
-
-__all__ = ["OUTPUT", "ArtifactAccess", "require_no_posing", "require_own_job", "require_owned", "require_within_limits"]
 
 _MIB = 1 << 20
 OUTPUT = ("result", "log")

@@ -17,8 +17,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.workloads import WORKLOAD
 from keyquorum_runtime.rpc.guard import Peer
 
-__all__ = ["Acting"]
-
 _OWN_BUSINESS: Final = (
     "/keyquorum.v1.Certificates/",
     "/keyquorum.v1.Changes/State",

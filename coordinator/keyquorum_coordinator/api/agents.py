@@ -16,6 +16,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_coordinator.storage.index import things
+from keyquorum_core.causes import by_custodian
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, check, within
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -23,15 +24,13 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import MAX_BUNDLE, revocation_id_of
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
-from keyquorum_core.release.answers import by_custodian, in_words
+from keyquorum_core.release.answers import in_words
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1 import services_pb2_grpc as rpc
 from keyquorum_protos.v1.coordinator_pb2 import AnswerEvent
 from keyquorum_protos.v1.sealing_pb2 import GetJobDataRequest, GetJobDataResponse, RevokeGrantResponse
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import peer_of
-
-__all__ = ["AGENT_ROLES", "AgentsService"]
 
 _S: Final = "/keyquorum.v1.Services/"
 AGENT_ROLES: Final = {

@@ -17,8 +17,6 @@ import grpc.aio
 from keyquorum_core.errors import RETRY_AFTER, Reason, UnavailableError
 from keyquorum_runtime.rpc.guard import peer_of
 
-__all__ = ["CallLimits"]
-
 _KINDS = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 
 

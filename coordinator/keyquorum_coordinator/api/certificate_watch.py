@@ -16,8 +16,6 @@ from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.expiry import DailyWarnings, Expiry, expiries_of
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
-__all__ = ["CertificateWatch", "expiries"]
-
 _SECONDS = 60.0
 _log = logger()
 

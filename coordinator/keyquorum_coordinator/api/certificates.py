@@ -25,30 +25,9 @@ from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.guard import Peer, peer_of
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.tls.certificates import (
-    DAY,
-    EARLY,
-    RENEW_BEFORE,
-    CertificateAuthority,
-    TlsIdentity,
-    dates_of,
-    is_authority,
-    self_signed,
-)
+from keyquorum_runtime.tls.certificates import EARLY, RENEW_BEFORE, CertificateAuthority, is_authority, self_signed
 from keyquorum_runtime.tls.expiry import Expiry
-from keyquorum_runtime.tls.pairs import is_one_of
-
-__all__ = [
-    "REFUSED",
-    "ROLES",
-    "WITHDRAWAL_SECONDS",
-    "Callers",
-    "CertificatesService",
-    "load_authority",
-    "next_certificate",
-    "refuse_earlier",
-    "refused_before",
-]
+from keyquorum_runtime.tls.pairs import DAY, TlsIdentity, dates_of, is_one_of
 
 ROLES = {
     "/keyquorum.v1.Certificates/Renew": frozenset({"owner", "operator", "worker"}),

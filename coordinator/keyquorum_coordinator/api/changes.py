@@ -34,8 +34,6 @@ from keyquorum_protos.v1 import changes_pb2_grpc as rpc
 from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.guard import Peer, peer_of
 
-__all__ = ["CHANGE_ROLES", "ChangesService"]
-
 CHANGE_ROLES: Final = {
     "/keyquorum.v1.Changes/Enter": frozenset({"owner", "operator"}),
     "/keyquorum.v1.Changes/State": frozenset({"owner", "operator", "worker"}),

@@ -53,8 +53,6 @@ from keyquorum_runtime.outlook.prospects import Circumstances, Outlooks, Prospec
 from keyquorum_runtime.outlook.serving import backup_lacks, in_words, is_in_backup, why_not_serving
 from keyquorum_runtime.outlook.storage import StorageFaults
 
-__all__ = ["StatusReporter"]
-
 _MAX_DESCRIPTION = 512 << 10  # bytes of a custodian's description; it is passed on to clients with limits of their own
 _MAX_LISTS = 40 << 20  # bytes of the lists of keys of all custodians together
 _LEDGER_SECONDS = 2.0

@@ -31,8 +31,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.guard import peer_of
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["CollateralService"]
-
 _PRESENT: Final = 3600  # workers report every few minutes
 _RUNNING: Final = 90  # one that lacks collateral reports every few seconds
 _NEEDED: Final = 7 * 86400

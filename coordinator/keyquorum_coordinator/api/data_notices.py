@@ -17,8 +17,6 @@ from keyquorum_protos.v1 import data_notices_pb2 as notices_pb
 from keyquorum_protos.v1 import data_notices_pb2_grpc as notices_rpc
 from keyquorum_runtime.rpc.guard import peer_of
 
-__all__ = ["DataNoticesService"]
-
 Context = Any
 _MAX_NAMES = 256
 

@@ -32,8 +32,6 @@ from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
 from keyquorum_runtime.blocks.layout import SAME_HOST, Layout
 from keyquorum_runtime.rpc.guard import peer_of
 
-__all__ = ["DataStoreService"]
-
 _WRITES: Final = 8  # blocks of one owner that are in memory at the same time
 _MAX_PIECES: Final = 1024
 

@@ -41,10 +41,8 @@ from keyquorum_protos.v1 import workloads_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.tls.certificates import dates_of
 from keyquorum_runtime.tls.connections import open_server_credentials, server_options
-
-__all__ = ["Delegates", "listen"]
+from keyquorum_runtime.tls.pairs import dates_of
 
 _LONGEST_CERTIFICATE: Final = 3600
 _MAX_LOGINS: Final = 64

@@ -4,28 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from keyquorum_coordinator.ceremonies.manager import CeremonyProgress, KeyEpoch, StoredCeremony
+from keyquorum_coordinator.ceremonies.driver import CeremonyProgress
+from keyquorum_coordinator.ceremonies.manager import KeyEpoch, StoredCeremony
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRecord
-from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent
+from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.outlook.findings import Finding
 from keyquorum_runtime.rpc.errors import to_status
-
-__all__ = [
-    "artifact_message",
-    "ceremony_message",
-    "event_message",
-    "finding_message",
-    "health_messages",
-    "job_message",
-    "key_message",
-    "outcome_message",
-    "release_message",
-    "revocations_message",
-]
 
 
 def job_message(job: StoredJob) -> pb.Job:

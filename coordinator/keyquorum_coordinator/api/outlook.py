@@ -23,8 +23,6 @@ from keyquorum_runtime.outlook.subjects import split_handles
 from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["OutlookAsker"]
-
 _WAIT_SECONDS: Final = 1.0
 _CALL_SECONDS: Final = 30.0
 

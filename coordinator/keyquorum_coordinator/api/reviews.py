@@ -33,8 +33,6 @@ from keyquorum_protos.v1 import reviews_pb2_grpc as rpc
 from keyquorum_protos.v1.coordinator_pb2 import Outcome
 from keyquorum_runtime.rpc.guard import peer_of
 
-__all__ = ["REVIEW_ROLES", "ReviewsService"]
-
 REVIEW_ROLES = {"/keyquorum.v1.Reviews/": frozenset({"owner"})}
 MAX_WAITING: Final = 16  # requests of one sender
 MAX_WAITING_BYTES: Final = 4 << 30

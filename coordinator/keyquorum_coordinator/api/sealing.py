@@ -16,8 +16,6 @@ from keyquorum_protos.v1 import sealing_pb2_grpc as rpc
 from keyquorum_protos.v1.custodian_pb2 import DataInput, RevokeGrantRequest
 from keyquorum_runtime.rpc.guard import peer_of
 
-__all__ = ["SEALING_ROLES", "SealingService"]
-
 _S = "/keyquorum.v1.Sealing/"
 SEALING_ROLES = {
     f"{_S}GetKey": frozenset({"owner", "operator"}),

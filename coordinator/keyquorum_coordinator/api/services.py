@@ -37,17 +37,18 @@ from keyquorum_coordinator.custodians.quotas import busy_owners, quota_of
 from keyquorum_coordinator.data.stocks import Stocks
 from keyquorum_coordinator.jobs.releasing.evidence import find as find_evidence
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
-from keyquorum_coordinator.jobs.stored.artifacts import CHUNK, PART, Upload, WriteRight
+from keyquorum_coordinator.jobs.stored.artifacts import PART
 from keyquorum_coordinator.jobs.stored.interim import LogPiece
 from keyquorum_coordinator.jobs.stored.places import locate, place
 from keyquorum_coordinator.jobs.stored.records import StoredJob
-from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
 from keyquorum_coordinator.jobs.stored.states import JobState
+from keyquorum_coordinator.jobs.stored.uploads import CHUNK, Upload, WriteRight
 from keyquorum_coordinator.jobs.subjects import find_subject
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX, check
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_runtime.outlook.calendar import messages
@@ -56,17 +57,6 @@ from keyquorum_runtime.rpc.ahead import ahead
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import ANY_ROLE, Peer, peer_of
 from keyquorum_runtime.rpc.paging import fill_page
-
-__all__ = [
-    "READING",
-    "ROLES",
-    "ArtifactsService",
-    "ClusterService",
-    "JobsService",
-    "KeysService",
-    "RevocationsService",
-    "WorkersService",
-]
 
 _ROWS: Final = 64  # read at a time, because one certificate can have megabytes
 _CEREMONIES: Final = 1000

@@ -16,8 +16,6 @@ from keyquorum_protos.v1 import tunnels_pb2_grpc as rpc
 from keyquorum_runtime.rpc.guard import Peer, peer_of
 from keyquorum_runtime.tls.certificates import is_issued_by, is_root_of
 
-__all__ = ["CARRY", "TUNNEL_ROLES", "TunnelsService"]
-
 CARRY: Final = "/keyquorum.v1.Tunnels/Carry"
 TUNNEL_ROLES: Final = {CARRY: frozenset({"custodian"})}
 _MAX_KNOWN: Final = 100_000

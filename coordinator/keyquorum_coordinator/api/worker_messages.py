@@ -9,8 +9,6 @@ from keyquorum_coordinator.jobs.dispatching.workers import WorkerRecord, Workers
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
 
-__all__ = ["machine_from", "room_from", "worker_messages", "worker_page"]
-
 _MAX_SHOWN = 100
 _MAX_CHECK = 400
 _ORDER = ("paused", "draining", "working", "waiting")

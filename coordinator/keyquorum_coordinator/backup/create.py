@@ -23,8 +23,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_runtime.disk.atomic import atomic_file
 from keyquorum_runtime.disk.files import local_folder
 
-__all__ = ["Made", "create_backup", "files_outside", "last_backup", "note_backup"]
-
 _CLOCK: Final = "backup"
 _NAMED_FILES: Final = (
     "roster", "operators", "bulletins", "policy_signers", "tls_certificate", "tls_key", "clients_ca", "clients_ca_key",

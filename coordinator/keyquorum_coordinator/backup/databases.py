@@ -22,8 +22,6 @@ from keyquorum_coordinator.storage.engine import database_file, lock_key, make_e
 from keyquorum_coordinator.storage.schema import TABLES
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 
-__all__ = ["CHECKPOINT", "JOBS", "LEAVES", "entries_of", "fill", "has_survived", "is_in_use", "url_of"]
-
 JOBS: Final = "database"
 CHECKPOINT: Final = "ledger_checkpoint"
 LEAVES: Final = "ledger_database"

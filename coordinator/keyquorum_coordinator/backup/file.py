@@ -22,21 +22,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import KEY_BYTES, DecryptingReader, EncryptingWriter
 from keyquorum_runtime.blocks.records import Row, decode_row, encode_row
 
-__all__ = [
-    "MAGIC",
-    "MAX_FILE",
-    "About",
-    "DatabaseEntry",
-    "Entry",
-    "FileEntry",
-    "RowEntry",
-    "open_key",
-    "parse_entry",
-    "read_entries",
-    "write_entries",
-    "write_key",
-]
-
 MAGIC: Final = b"keyquorum/v1/coordinator-backup\n"
 MAX_FILE: Final = 64 << 20
 _PURPOSE: Final = "keyquorum/v1/coordinator-backup"

@@ -29,8 +29,6 @@ from keyquorum_runtime.disk.files import local_folder, read_bytes
 from keyquorum_runtime.joining.memory import MEMORY
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["COPY_KEY", "copy_key", "count_backup", "files_of", "keep_copy", "number_of", "read_copy", "write_copy"]
-
 COPY_KEY: Final = "backup-key"
 _NUMBER: Final = "backup-number"
 _MAX_COPY: Final = 256 << 20

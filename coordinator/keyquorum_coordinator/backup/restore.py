@@ -34,8 +34,6 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import local_folder
 
-__all__ = ["Places", "Restored", "restore_backup", "unreadable_store"]
-
 _Files = dict[str, bytes]
 _DATABASES: Final = databases.JOBS, databases.CHECKPOINT, databases.LEAVES
 _REHEARSAL_TILES: Final = "rehearsal-tiles"

@@ -40,8 +40,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.blocks.layout import Layout, split_digests
 from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName
 
-__all__ = ["Verified", "verify_backup"]
-
 _WITH_OBJECTS: Final = (things.DATA_SET, things.JOB)
 
 

@@ -17,8 +17,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["REFUSED", "merge_withdrawals", "read_withdrawals", "update_withdrawals"]
-
 REFUSED: Final = "callers-refused.json"
 """For each caller, the moment before which its certificates were withdrawn. `issue-cert --replace` writes it."""
 _MAX_FILE: Final = 16 << 20

@@ -30,8 +30,6 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.supervisor import notify_ready
 
-__all__ = ["host"]
-
 _STEP_SECONDS: Final = 0.5
 _LOOK_SECONDS: Final = 10
 _POLICIES: Final = (COORDINATORS_POLICY, "export-list", "sanctions-list")

@@ -10,8 +10,6 @@ from keyquorum_runtime.joining.member import listen_for, warn_of_address
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import parse_address
 
-__all__ = ["has_address", "move_board", "move_for_members"]
-
 
 def has_address(memory: JoiningStore, address: str) -> bool:
     """Whether this is the coordinator's first address, or the one to which it has moved."""

@@ -17,8 +17,6 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.certificates import EARLY
 
-__all__ = ["certify_replica", "withdraw_replicas"]
-
 
 def certify_replica(
     config: CoordinatorConfig,

@@ -21,8 +21,6 @@ from keyquorum_runtime.joining.board import MAX_MESSAGE
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.tls.connections import server_options
 
-__all__ = ["listening"]
-
 T = TypeVar("T")
 _MAX_CALLS: Final = 128
 

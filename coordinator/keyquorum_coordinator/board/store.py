@@ -28,6 +28,7 @@ from keyquorum_core.joining.link import Link, pin_of
 from keyquorum_core.joining.pools import replicas_in
 from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.times import utc
 from keyquorum_protos.v1.board_pb2 import BoardPass
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
@@ -36,10 +37,8 @@ from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.member import make_request
 from keyquorum_runtime.joining.memory import MAX_PER_SIGNER, JoiningStore
 from keyquorum_runtime.joining.roster_reports import is_report
-from keyquorum_runtime.timestamps import utc
-from keyquorum_runtime.tls.certificates import EARLY, TlsIdentity, dates_of, self_signed
-
-__all__ = ["Board", "create_board", "withdraw_ticket"]
+from keyquorum_runtime.tls.certificates import EARLY, self_signed
+from keyquorum_runtime.tls.pairs import TlsIdentity, dates_of
 
 _MAX_STRANGERS: Final = 1024
 _REQUEST_BYTES: Final = MAX_BOARD // 4

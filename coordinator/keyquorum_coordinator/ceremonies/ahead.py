@@ -16,8 +16,6 @@ import grpc.aio
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["Ahead", "distant"]
-
 _FURTHER = 0.02
 """A custodian is distant if its answers take this many seconds longer than those of all others."""
 

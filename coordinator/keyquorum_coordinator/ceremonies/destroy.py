@@ -35,8 +35,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["Destroying", "mark_destroyed"]
-
 
 class Destroying(Driver):
     """Drives one destruction."""

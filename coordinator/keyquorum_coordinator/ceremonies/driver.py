@@ -46,20 +46,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
-__all__ = [
-    "APPROVAL_POLL",
-    "ENDED",
-    "CeremonyProgress",
-    "Driver",
-    "OvertakenError",
-    "StepAnswers",
-    "attempts",
-    "blaming",
-    "is_refusal",
-    "parse",
-    "stopped",
-]
-
 ENDED = (Step.DONE, Step.CANCELLED)
 APPROVAL_POLL = 2.0
 """Seconds between two checks whether a custodian's admin has approved."""

@@ -35,8 +35,6 @@ from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Learning"]
-
 _SEARCH_PAUSE = 60.0  # seconds between searches for lost epochs
 _DOUBTED_SECONDS = 10.0  # of each round, for the epochs that no quorum lists
 _RETIRED_IN_A_ROUND = 64  # certificates to verify. There can be thousands, and rotations wait for the round

@@ -28,8 +28,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1.changes_pb2 import EpochList
 
-__all__ = ["LostEpochs"]
-
 
 class LostEpochs:
     """Asks the custodians for signed statements, and believes only a quorum."""

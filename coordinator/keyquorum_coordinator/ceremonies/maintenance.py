@@ -40,8 +40,6 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["Tending"]
-
 _FIRST_PAUSE = 30.0
 _LONGEST_PAUSE = 3600.0
 _ACTIVATE_TIMEOUT = 30.0

@@ -58,8 +58,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
-__all__ = ["Making"]
-
 LONG_STEP = 0.5
 """A step that takes more seconds than this is stored, so that people see where a ceremony waits."""
 _CEREMONY_ID: Final = re.compile("[0-9a-f]{32}")

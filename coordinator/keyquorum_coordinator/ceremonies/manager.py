@@ -41,8 +41,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Ceremonies", "CeremonyProgress", "KeyEpoch", "Spared", "StoredCeremony", "nothing_spared"]
-
 Spared = Callable[[], Awaitable[Collection[str]]]
 """Returns the keys for which only a drill may start or resume ceremonies now."""
 

@@ -46,8 +46,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["Rebuilding"]
-
 _FIRST_PAUSE = 4.0  # seconds between the attempts of a repair that waits for admins
 _LONGEST_PAUSE = 600.0
 

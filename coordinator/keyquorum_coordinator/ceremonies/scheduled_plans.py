@@ -14,8 +14,6 @@ from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, new_ceremony_i
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.signing import peek_payload
 
-__all__ = ["Certified", "policy_plan", "read_certificate"]
-
 
 class Certified(NamedTuple):
     """The parts of an epoch certificate that are needed again. The whole certificate may be large."""

@@ -19,8 +19,6 @@ from keyquorum_coordinator.storage.database import CeremonyRow, Database
 from keyquorum_core.ceremony.states import POSITIONS, Kind, Step
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["Takeover"]
-
 _RENEW_SECONDS: Final = 4.0
 _SILENT_SECONDS: Final = 20
 

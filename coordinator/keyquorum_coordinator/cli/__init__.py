@@ -15,8 +15,6 @@ from keyquorum_runtime.terminal.command_tree import build
 from keyquorum_runtime.terminal.commands import Command, CommandGroup, HelpSection, Program
 from keyquorum_runtime.terminal.refusals import refuse
 
-__all__ = ["PROGRAM", "app", "main"]
-
 # gRPC reads this when it is first imported. Otherwise its C core writes its own messages to standard error.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 

@@ -19,8 +19,6 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["backup", "restore", "verify"]
-
 _VARIABLE = "KEYQUORUM_PASSPHRASE"
 _SHOWN_PROBLEMS = 20
 _PassphraseFile = Annotated[

@@ -34,9 +34,8 @@ from keyquorum_runtime.disk.atomic import replace_file, write_staged
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.disk.new_folders import new_folder
 from keyquorum_runtime.listeners.ports import choose_port, parse_address
-from keyquorum_runtime.tls.certificates import CertificateAuthority, dates_of, self_signed, spiffe_id
-
-__all__ = ["CALLER_ROLES", "blocks_address", "initialise", "issue_certificate", "renew_authority", "with_free_port"]
+from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
+from keyquorum_runtime.tls.pairs import dates_of, spiffe_id
 
 CALLER_ROLES = ("owner", "worker", "operator")
 

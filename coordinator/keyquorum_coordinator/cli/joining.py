@@ -23,8 +23,6 @@ from keyquorum_runtime.terminal.durations import expires_option
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["link", "run_server", "start", "trust"]
-
 
 def run_server(directory: Path, log_level: str, invite: Callable[[], None] = lambda: None) -> None:
     with loading():

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from keyquorum_core.ledger.log_keys import SignedCheckpoint
 
-__all__ = ["contents", "continue_", "init", "restore", "status", "verify"]
-
 
 def init(directory: Directory, as_json: Json = False) -> None:
     """Create an empty log where coordinator.toml says, with the keys in log_key. Refused if a log exists."""
@@ -119,7 +117,8 @@ def contents(
 
     from keyquorum_coordinator.config import load_config
     from keyquorum_coordinator.storage.change_table import ChangeRow
-    from keyquorum_coordinator.storage.database import Database, make_engine
+    from keyquorum_coordinator.storage.database import Database
+    from keyquorum_coordinator.storage.engine import make_engine
     from keyquorum_core.errors import Reason, UnavailableError
 
     def copy(session: Session) -> int:
@@ -170,7 +169,8 @@ def restore(
     from keyquorum_coordinator.config import load_config
     from keyquorum_coordinator.ledger.outbox import find_request_ids
     from keyquorum_coordinator.ledger.setup import restore_checkpoint, restore_leaves
-    from keyquorum_coordinator.storage.database import Database, make_engine
+    from keyquorum_coordinator.storage.database import Database
+    from keyquorum_coordinator.storage.engine import make_engine
     from keyquorum_core.ledger.notes import MAX_NOTE
     from keyquorum_runtime.disk.files import read_bytes
 
@@ -225,7 +225,8 @@ def continue_(
     from keyquorum_coordinator.ledger.restoring.continuing import continue_log
     from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
     from keyquorum_coordinator.server import lock_folder
-    from keyquorum_coordinator.storage.database import Database, make_engine
+    from keyquorum_coordinator.storage.database import Database
+    from keyquorum_coordinator.storage.engine import make_engine
     from keyquorum_core.ledger.notes import MAX_NOTE
     from keyquorum_runtime.disk.files import read_bytes
 

@@ -16,8 +16,6 @@ from keyquorum_runtime.terminal.durations import expires_option
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["drill_key", "init", "install", "issue_cert", "renew_callers_authority", "serve", "status"]
-
 
 def init(
     directory: Directory,
@@ -102,7 +100,7 @@ def renew_callers_authority(directory: Directory, as_json: Json = False) -> None
     one at once. If other coordinators have copies of the authority's two files, replace the copies.
     """
     from keyquorum_coordinator.cli.init import renew_authority
-    from keyquorum_runtime.timestamps import utc
+    from keyquorum_core.times import utc
 
     with refusals(as_json):
         ends = renew_authority(directory, now=int(time.time()))

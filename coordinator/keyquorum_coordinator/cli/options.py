@@ -7,8 +7,6 @@ from typing import Annotated
 
 import typer
 
-__all__ = ["DIRECTORY_OPTION", "BlocksListen", "Directory", "Json"]
-
 DIRECTORY_OPTION = typer.Option("--dir", help="The coordinator's folder.")
 Directory = Annotated[Path, DIRECTORY_OPTION]
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object, for scripts.")]

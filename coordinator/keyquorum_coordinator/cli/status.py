@@ -20,8 +20,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.tls.connections import dns_name, open_channel
 from keyquorum_runtime.tls.expiry import warnings
 
-__all__ = ["fetch_status"]
-
 
 async def fetch_status(directory: Path, timeout: float = 45.0) -> dict[str, object]:
     """The status as JSON values. Raises ``UNAVAILABLE`` if the coordinator can't be reached."""

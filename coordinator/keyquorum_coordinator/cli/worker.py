@@ -18,11 +18,9 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.cli.options import Directory, Json
 from keyquorum_core.encoding.names import PRINCIPAL, check, normalise_name
 from keyquorum_core.errors import Reason, StateError, printable
+from keyquorum_core.times import iso
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
-from keyquorum_runtime.timestamps import iso
-
-__all__ = ["forget", "lift", "quarantine", "show"]
 
 T = TypeVar("T")
 
@@ -108,7 +106,8 @@ def forget(
 def _in_database(directory: Path, work: Callable[[Session], T], *, write: bool) -> T:
     from keyquorum_coordinator import migrations
     from keyquorum_coordinator.config import load_config
-    from keyquorum_coordinator.storage.database import Database, database_file, make_engine
+    from keyquorum_coordinator.storage.database import Database
+    from keyquorum_coordinator.storage.engine import database_file, make_engine
 
     engine = make_engine(load_config(directory).database_url)
     file = database_file(engine)

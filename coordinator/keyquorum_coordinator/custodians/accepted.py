@@ -11,10 +11,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.roster import Roster, open_card
+from keyquorum_core.operators.enrolment import open_card
+from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.tls.certificates import is_later
-
-__all__ = ["AcceptedCertificates"]
 
 
 class AcceptedCertificates:

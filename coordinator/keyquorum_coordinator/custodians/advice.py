@@ -26,8 +26,6 @@ from keyquorum_runtime.rpc.errors import from_status
 if TYPE_CHECKING:
     from keyquorum_protos.v1.advice_pb2_grpc import PolicyAdviceAsyncStub
 
-__all__ = ["check_classification", "decisive_refusal", "require_possible", "try_header"]
-
 _SECONDS: Final = 3.0
 _CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
 _Answer = TypeVar("_Answer")

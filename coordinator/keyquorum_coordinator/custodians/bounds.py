@@ -12,8 +12,6 @@ from google.protobuf.message import Message
 from keyquorum_core.encoding.names import KEY_ID, MAX_INTEGER
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["LATEST", "clamp", "is_possible"]
-
 LATEST: Final = 1 << 37
 """In unix seconds: the year 6325."""
 _TIMES: Final = ("now", "at", "until")  # the last word in the name of a field

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-__all__ = ["Circuit", "CircuitState"]
-
 
 class CircuitState(StrEnum):
     CLOSED = "closed"

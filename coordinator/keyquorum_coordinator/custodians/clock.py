@@ -19,8 +19,6 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import TOLERANCE, compared, range_of_quorum
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["QuorumClock"]
-
 _LOOK_SECONDS: Final = 1.0
 
 _log = logger()

@@ -24,7 +24,7 @@ from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_coordinator.custodians.release_stream import Lane
 from keyquorum_core.encoding.names import MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, failure
-from keyquorum_core.operators.roster import RosterCustodian
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.release.protocol import WINDOW_SECONDS, Window, open_window, window_in_words
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from keyquorum_protos.v1.drills_pb2_grpc import CanaryFaultsAsyncStub
     from keyquorum_protos.v1.ledger_copies_pb2_grpc import LedgerCopiesAsyncStub
     from keyquorum_protos.v1.restoration_pb2_grpc import RestorationAsyncStub
-
-__all__ = ["Link", "Waiting"]
 
 _MAX_PENDING = 1024
 _MAX_ANSWER = 60 << 20  # callers accept messages of 64 MiB, which also have a window statement and a leaf

@@ -24,19 +24,19 @@ from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.custodians.tunnels import Tunnels
+from keyquorum_core.causes import by_custodian
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import Roster, RosterCustodian
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.quorum import Quorum
-from keyquorum_core.release.answers import by_custodian, in_words, next_step
+from keyquorum_core.release.answers import in_words, next_step
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime import tracing
 from keyquorum_runtime.rpc.errors import from_status, to_status
-from keyquorum_runtime.tls.certificates import TlsSource, dns_name
 from keyquorum_runtime.tls.connections import open_channel
-
-__all__ = ["Again", "Arrival", "Fanout", "Late", "Release", "Rest"]
+from keyquorum_runtime.tls.pairs import TlsSource, dns_name
 
 Again = Callable[[str, int], Awaitable[bytes]]
 """(custodian, number of ledger leaves that it has seen) → a new request for this custodian."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 
-__all__ = ["Latency"]
-
 _WEIGHT = 0.2
 _WINDOW = 128
 _FEW = 4

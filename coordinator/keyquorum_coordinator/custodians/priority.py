@@ -11,8 +11,6 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
-__all__ = ["Precedence"]
-
 _LATELY = 0.25
 """For this many seconds after a release, more releases are expected."""
 _LONGEST = 0.15

@@ -7,8 +7,6 @@ from typing import Final, NamedTuple
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["busy_owners", "quota_of"]
-
 _MAX_OWNERS: Final = 256
 
 

@@ -21,8 +21,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.restore_id import restore_metadata
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["MAX_GROUP", "Lane", "framed"]
-
 _RELEASE: Final = "/keyquorum.v1.Custodian/Release"
 MAX_GROUP: Final = 16
 """A larger group needs less processor time for each release, but its first request waits for its last."""

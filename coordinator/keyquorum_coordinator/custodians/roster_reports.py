@@ -11,8 +11,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.roster_reports import RosterReport, conflict, reports_among
 
-__all__ = ["keep_report", "kept_reports", "reported_conflict"]
-
 _NOTE: Final = "roster reports"
 
 

@@ -21,8 +21,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1.tunnels_pb2 import TunnelData
 from keyquorum_runtime.listeners.tunnel import INSTANCE_BYTES, LocalSocket, copy_in, copy_out, streams_of, until_first
 
-__all__ = ["MAX_TUNNELS", "Tunnels"]
-
 MAX_TUNNELS: Final = 16
 """Of each custodian."""
 _WAIT_SECONDS: Final = 2.5  # for a tunnel; gRPC gives a connection 3 s

@@ -16,8 +16,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
 from keyquorum_runtime.blocks.read_urls import GROUP
 
-__all__ = ["Blocks"]
-
 _WRITE_URLS: Final = 16
 _NAME: Final = re.compile(r"/([0-9]{1,6})/([0-9a-f]{64})\Z")
 

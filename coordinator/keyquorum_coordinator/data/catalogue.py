@@ -18,23 +18,6 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_runtime.blocks.layout import Layout
 
-__all__ = [
-    "announce",
-    "find",
-    "forget",
-    "header_of",
-    "is_taken",
-    "layout_of",
-    "mark",
-    "named",
-    "needs_epoch",
-    "page",
-    "services_under_epochs",
-    "under_epochs",
-    "unname",
-    "would_replace",
-]
-
 _MAX_SETS: Final = 10_000  # of one owner
 _PAGE: Final = 64  # 16 MiB with the largest headers
 

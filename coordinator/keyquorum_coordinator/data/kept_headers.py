@@ -22,8 +22,6 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import peek_request
 
-__all__ = ["erasures", "find", "forget", "forget_ended", "is_needed_by_a_service", "keep", "may_be_erased"]
-
 # After the others have erased, a liar can withhold its receipt or have the ceremony abandoned.
 _CONSENTED: Final = (CeremonyRow.kind == "destroy") & (CeremonyRow.present != "")
 

@@ -29,8 +29,6 @@ from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticeKeeperStub
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
-__all__ = ["Notices"]
-
 T = TypeVar("T")
 
 _TIMEOUT: Final = 10.0

@@ -16,8 +16,6 @@ from keyquorum_core.release.stock_copy import MAX_STOCK_COPY
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.guard import Peer
 
-__all__ = ["Stocks"]
-
 _MAX_COPIES: Final = 4096
 """Of one caller."""
 _SCOPE_BYTES: Final = 32

@@ -16,8 +16,6 @@ from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
 from keyquorum_core.job.manifest import Manifest, lifetime, peek_manifest
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 
-__all__ = ["of_cluster", "of_data_set"]
-
 _MOST: Final = 20_000
 
 

@@ -16,8 +16,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import open_checkpoint
 from keyquorum_protos.v1 import drills_pb2 as pb
 
-__all__ = ["coordinator_loss", "repair", "restore", "rotation"]
-
 _TOLD_SECONDS = 20.0
 _NOTICED_SECONDS = 60.0
 _REPAIRED_SECONDS = 60.0

@@ -29,8 +29,6 @@ from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
 
-__all__ = ["check_documents", "current_nonces", "forged_evidence", "missing_documents", "revocation", "split_view"]
-
 _SHOWN_SECONDS = 10.0
 _HEARD_SECONDS = 30.0
 _NO_SIGNING_KEY = 7 << 2

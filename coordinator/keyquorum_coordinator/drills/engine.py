@@ -71,9 +71,7 @@ from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
-from keyquorum_runtime.tls.certificates import TlsSource
-
-__all__ = ["PLAYS", "Circumstances", "Drills", "Event"]
+from keyquorum_runtime.tls.pairs import TlsSource
 
 PLAYS: Final[Mapping[str, Callable[[Rehearsal], Awaitable[None]]]] = {
     "rotation": rotation,

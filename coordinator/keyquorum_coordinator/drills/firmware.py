@@ -23,8 +23,6 @@ from keyquorum_protos.v1 import firmware_drill_pb2 as pb
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import FirmwareDrillStub
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
 
-__all__ = ["firmware"]
-
 _SECONDS = 20.0
 _CHANGES = {
     Reason.TCB: "outdated firmware",

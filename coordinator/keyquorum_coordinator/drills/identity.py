@@ -21,17 +21,6 @@ from keyquorum_core.joining.request import DRILL_OWNER
 from keyquorum_runtime.disk.atomic import publish, write_staged
 from keyquorum_runtime.disk.files import read_private
 
-__all__ = [
-    "DRILL_KEY",
-    "DRILL_OWNER",
-    "DRILL_PUBLIC",
-    "create_drill_key",
-    "encode_drill_key",
-    "encode_drill_public",
-    "generate_drill_key",
-    "load_drill_key",
-]
-
 DRILL_KEY: Final = "drill-key.json"
 DRILL_PUBLIC: Final = "drill.pub.json"
 _WHAT = "the drill identity"

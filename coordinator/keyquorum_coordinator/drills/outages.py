@@ -12,8 +12,6 @@ from keyquorum_coordinator.drills.rehearsal import Rehearsal
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import duration
 
-__all__ = ["custodian_loss", "lying_custodian", "slow_custodian"]
-
 _ASKED_AT_ONCE = 3
 _CIRCUIT_SECONDS = 3.0
 _LOOK = 0.05

@@ -33,8 +33,6 @@ from keyquorum_core.release.protocol import Leaf
 from keyquorum_runtime.caller.answers import share_in
 from keyquorum_runtime.rpc.errors import from_status
 
-__all__ = ["LIFETIME", "SKEW", "Derived", "Probe", "Prober"]
-
 LIFETIME = 600
 SKEW = 120
 _PURPOSE = "data"

@@ -31,8 +31,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
-__all__ = ["FAULT_SECONDS", "LostError", "Order", "Rehearsal", "Tools", "lift_everywhere"]
-
 FAULT_SECONDS = 120
 """Faults end by themselves after this time, even if no coordinator lifts them."""
 _CALL_SECONDS = 10.0

@@ -13,8 +13,6 @@ from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Schedule", "due"]
-
 _LOOK_SECONDS = 5.0
 _AFTER_REFUSAL = 600
 

@@ -13,8 +13,6 @@ from keyquorum_core.drill_report import ABOUT, FULL, NAMES
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.v1 import drills_pb2_grpc as rpc
 
-__all__ = ["ROLES", "DrillsService", "kind_messages"]
-
 ROLES = {"/keyquorum.v1.Drills/": frozenset({"operator"})}
 
 _PAGE = 50

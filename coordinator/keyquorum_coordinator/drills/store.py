@@ -23,24 +23,6 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.leaves.types import Drill
 from keyquorum_core.times import duration
 
-__all__ = [
-    "LEASE_SECONDS",
-    "RUNNING",
-    "KindRecord",
-    "Summary",
-    "Unfinished",
-    "beat",
-    "begin",
-    "drilled",
-    "end",
-    "kinds",
-    "latest",
-    "left_alone",
-    "mark_undone",
-    "report",
-    "take",
-]
-
 LEASE_SECONDS: Final = 10
 RUNNING: Final = "running"
 

@@ -12,8 +12,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_runtime.waiting import end_tasks, set_within
 
-__all__ = ["Probe"]
-
 _FRESH_SECONDS: Final = 3.0
 _HANG_SECONDS: Final = 8.0
 _RECOVERY_SECONDS: Final = 1.0

@@ -23,8 +23,6 @@ from keyquorum_runtime.outlook.findings import Finding, Layer
 from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.outlook.storage import StorageFaults
 
-__all__ = ["Readiness"]
-
 
 class Readiness:
     """``storage_faults`` repeats the checks of the storage, and returns all its problems."""

@@ -19,8 +19,6 @@ from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
 
-__all__ = ["StorageHealth"]
-
 _EVERY_SECONDS: Final = 10.0
 _STORE_WRITE_SECONDS: Final = 60.0
 """Buckets charge for writes, and one with Object Lock keeps each of them."""

@@ -28,8 +28,6 @@ from keyquorum_core.errors import UnavailableError
 from keyquorum_runtime.blocks.layout import Layout
 from keyquorum_runtime.outlook.storage import MAX_UNUSABLE, data_tag
 
-__all__ = ["StoredData"]
-
 _BATCH: Final = 8
 _FOLLOW_UP_SECONDS: Final = 1.0
 _MAX_LISTED_BLOCKS: Final = 1000

@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState
 from keyquorum_coordinator.jobs.stored.leaves import decision_of, submission_leaf
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
+from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.cache import Cache
 from keyquorum_core.crypto.signing import PublicIdentity, peek_payload
@@ -27,17 +27,6 @@ from keyquorum_core.policy import facts as policy_facts
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.release.clocks import compared
 from keyquorum_core.release.key_request import KeyRequest
-
-__all__ = [
-    "MAX_MANIFEST",
-    "AdmittedRequest",
-    "JobFacts",
-    "admit",
-    "admit_key_request",
-    "check_opening",
-    "check_statement",
-    "facts_of",
-]
 
 MAX_MANIFEST = 1 << 20
 _KEPT_FACTS = 1024

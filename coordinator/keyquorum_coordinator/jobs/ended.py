@@ -31,8 +31,6 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id_of
 
-__all__ = ["follow", "mark_grants", "mark_services"]
-
 
 def follow(session: Session, state: State, effect: Effect, content: bytes) -> None:
     """Mark what this valid change ends."""

@@ -14,10 +14,8 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.times import span
 from keyquorum_protos.v1 import services_pb2 as pb
-from keyquorum_runtime.timestamps import span
-
-__all__ = ["describe", "is_starting", "leased", "leave", "refused", "stay", "take_place"]
 
 _MAX_REPLICAS: Final = 10_000
 _RESERVED_SECONDS: Final = 30

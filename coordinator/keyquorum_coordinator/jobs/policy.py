@@ -52,8 +52,6 @@ from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["KINDS", "SEAT", "CoordinatorPolicy", "install_document", "policy_signers"]
-
 SEAT: Final = Seat("coordinator")
 KINDS: Final[tuple[BulletinKind[object], ...]] = (policy_kind(SEAT), EXPORT, SANCTIONS)
 _HOW_TO_INSTALL: Final = (

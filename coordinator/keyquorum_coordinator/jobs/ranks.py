@@ -24,8 +24,6 @@ from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.ranks import MAX_SEALED_NOTE, RANK_KINDS, Card
 
-__all__ = ["Ranks"]
-
 
 class Ranks:
     """Its methods raise :class:`RefusedError` (``ROLE``) for a caller without a rank in the job's present attempt."""

@@ -32,8 +32,6 @@ from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.leaves.types import Result, parse_leaf
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Retention"]
-
 _EVERY_SECONDS: Final = 300.0
 _AT_ONCE: Final = 256
 _SHARED: Final = (

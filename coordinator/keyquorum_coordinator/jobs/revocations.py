@@ -60,8 +60,6 @@ from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocat
 from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["MAX_RELAYED", "Withdrawals"]
-
 MAX_RELAYED: Final = 3 << 20
 """Most bytes of an envelope that fit into one message. Operators must give a larger one to custodians as a file."""
 _EVERY_SECONDS: Final = 5.0

@@ -8,7 +8,7 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import kept_headers
-from keyquorum_coordinator.jobs.places import describe, leased, leave, refused, take_place
+from keyquorum_coordinator.jobs.places import describe
 from keyquorum_coordinator.jobs.stored.moves import check_quarantine
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
@@ -20,25 +20,8 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.times import moment
 from keyquorum_protos.v1 import services_pb2 as pb
-from keyquorum_runtime.timestamps import moment
-
-__all__ = [
-    "add",
-    "as_job",
-    "exists",
-    "fetch",
-    "leased",
-    "leave",
-    "owner_of",
-    "page",
-    "refused",
-    "revoke",
-    "run_by",
-    "scale",
-    "take_place",
-    "with_port",
-]
 
 _MAX_SERVICES: Final = 1000  # of each owner, without those that are revoked
 _KEPT_SECONDS: Final = 30 * 86400  # after a revoked service's end date

@@ -22,8 +22,6 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.subjects import MAX_FOUND, Known
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["find_subject"]
-
 
 def _of_change(content: bytes) -> PublicIdentity:
     change = peek_bulletin(content)

@@ -34,8 +34,6 @@ from keyquorum_core.job.telemetry import MAX_CONTENT, NO_BATCH, Batch, check_con
 from keyquorum_core.leaves.types import Telemetry as TelemetryLeaf
 from keyquorum_core.ledger.tlog_proof import TlogProof
 
-__all__ = ["StoredBatch", "TelemetryStore"]
-
 MAX_JOB_BYTES = 64 << 20
 """Limit for the encrypted records of one job, from all its workers together."""
 _READ = 32

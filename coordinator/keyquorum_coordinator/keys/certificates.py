@@ -20,8 +20,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["fetch_certificate"]
-
 _TIMEOUT = 30.0
 
 

@@ -15,8 +15,6 @@ from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.plain import Statements, look_up
 from keyquorum_core.ceremony.make import EpochCertificate
 
-__all__ = ["EPOCH_STATES", "KnownEpochs", "is_retired", "retire_earlier", "store_epoch"]
-
 EPOCH_STATES = ("active", "retired", "destroyed")
 """In the only order in which an epoch has them."""
 _STATE = "SELECT state FROM keys WHERE key_id = ? AND epoch = ?"

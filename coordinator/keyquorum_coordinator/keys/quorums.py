@@ -23,8 +23,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.succession import MAX_EARLIER
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["Certified", "CertifiedEpochs", "Handed"]
-
 _KEPT = 100_000  # the metrics ask for the active epoch of every key, in turn
 _KEPT_WHOLE = 4
 

@@ -26,8 +26,6 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["SealingKeys"]
-
 _SECONDS = 5.0
 _SETTLE = 1.0  # seconds
 _MOST_SETTLES = 5

@@ -16,8 +16,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import Alarm, custodian_seat
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["ALARM", "Announcements"]
-
 ALARM: Final = "new-operators"
 _EVERY_SECONDS = 5.0  # custodians are asked every 10 s
 

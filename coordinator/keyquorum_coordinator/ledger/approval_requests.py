@@ -13,8 +13,6 @@ from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.owners import open_owners
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["approval_requests"]
-
 _PER_ASKER: Final = 64
 """Only an asker's newest requests are read, so that one owner cannot hide those of others."""
 _MAX_BYTES: Final = 24 << 20

@@ -35,8 +35,6 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Authority", "Stated", "TopicTable"]
-
 _POSITION: Final = "ledger"
 _LEAVES: Final = 1024
 _CHANGES: Final = 16

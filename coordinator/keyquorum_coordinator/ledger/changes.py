@@ -38,8 +38,6 @@ from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Changes"]
-
 _ANSWER_SECONDS: Final = 5.0
 _SMALL: Final = 1 << 16
 _LOOK_UP_SECONDS: Final = 0.25

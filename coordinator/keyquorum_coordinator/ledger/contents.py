@@ -37,8 +37,6 @@ from keyquorum_core.operators.succession import open_successor, require_consent
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Contents", "any_row", "follows", "unpadded"]
-
 _AT_ONCE: Final = 16 << 20
 """After this many bytes of contents, the rest waits for the next message."""
 _MOST: Final = 128

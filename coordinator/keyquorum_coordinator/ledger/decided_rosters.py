@@ -11,8 +11,6 @@ from keyquorum_core.changes.statement import MAX_PUBLISHED, Question
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["QUESTION", "DecidedRosters"]
-
 QUESTION: Final = Question("0" * 32, (ROSTER.tag,))
 """Readers use the dates in the answers, so they need no nonce."""
 _PAUSE_SECONDS: Final = 2.0

@@ -14,8 +14,6 @@ from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["enter_folder"]
-
 _EVERY_SECONDS: Final = 1.0
 
 

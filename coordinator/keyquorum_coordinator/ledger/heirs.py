@@ -12,8 +12,6 @@ from keyquorum_core.changes.statement import LOSS, Question
 from keyquorum_core.changes.transfers import Step, follow_stated, transferred, walk_steps
 from keyquorum_core.errors import RefusedError
 
-__all__ = ["Heirs", "Holder"]
-
 
 class Holder(NamedTuple):
     fingerprint: str | None

@@ -31,8 +31,6 @@ from keyquorum_runtime.listeners.http_listener import EmbeddedServer
 from keyquorum_runtime.listeners.ports import parse_address
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["LedgerReader", "ledger_app"]
-
 _CHECKPOINT = {"Cache-Control": "no-store"}
 _IMMUTABLE = {"Cache-Control": "public, max-age=31536000, immutable"}
 _MAX_PATH = 200

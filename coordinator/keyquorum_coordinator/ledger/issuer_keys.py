@@ -21,8 +21,6 @@ from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperStub
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
-__all__ = ["FetchedKeys"]
-
 _WARN_AFTER: Final = KEY_SET_SECONDS // 3
 _REMEDY: Final = "Check `keyquorum collateral issuer`."
 

@@ -45,8 +45,6 @@ from keyquorum_core.ledger.tiles import (
     tiles_between,
 )
 
-__all__ = ["Entry", "Log"]
-
 _ATTEMPTS = 16
 _SEALED_AT_ONCE = 16
 _KEPT_PROOFS = 256

@@ -22,8 +22,6 @@ from keyquorum_core.leaves.types import Change, JobSubmitted, LedgerLeaf, Result
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Outbox", "enter", "find_request_ids", "release_id", "request_id"]
-
 _AT_ONCE = 256
 _RETRY_SECONDS = 1.0
 _TIDY_SECONDS = 1.0

@@ -39,8 +39,6 @@ from keyquorum_core.ledger.tiles import MAX_ENTRY, EntryBundle, Tile
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within
 
-__all__ = ["MAX_REQUEST_ID", "Entry", "Sequencer"]
-
 MAX_REQUEST_ID = 64
 _MAX_BATCH = 1024
 _MAX_WAITING = 16_384

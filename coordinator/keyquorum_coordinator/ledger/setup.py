@@ -30,17 +30,6 @@ from keyquorum_core.ledger.tiles import Tile
 RequestIds = Callable[[Sequence[bytes]], list[bytes | None]]
 """Finds the request ids of recovered leaves, so that none is written twice. Blocking."""
 
-__all__ = [
-    "check_log_key",
-    "create_ledger",
-    "open_log",
-    "recreate_ledger",
-    "restore_checkpoint",
-    "restore_leaves",
-    "stored_checkpoint",
-    "verify_log",
-]
-
 
 def create_ledger(config: CoordinatorConfig, signer: LogSigner, *, now: int) -> None:
     """Create an empty log with these keys. Raises :class:`StateError`: ``EXISTS`` if it has a checkpoint, ``STATE`` if

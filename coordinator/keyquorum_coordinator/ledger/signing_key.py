@@ -15,8 +15,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_runtime.disk.files import read_private
 
-__all__ = ["LOG_VKEY", "encode_log_key", "load_log_key", "log_origin"]
-
 LOG_VKEY: Final = "log.vkey"
 
 

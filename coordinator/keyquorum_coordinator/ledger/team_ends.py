@@ -18,8 +18,6 @@ from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.outlook.calendar import MAX_DELEGATION_ENDS, CalendarEntry, in_order
 
-__all__ = ["TeamEnds"]
-
 _WAIT_SECONDS: Final = 1.0
 _SETTLED_SECONDS: Final = 60
 """A list is stored before the ledger has it. After this time, the custodians' answer about it no longer changes."""

@@ -27,8 +27,6 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.workloads import ISSUERS, Issuer, IssuerKeys, Issuers
 
-__all__ = ["Teams"]
-
 _FRESH_SECONDS: Final = 10.0
 _OLDEST_SECONDS: Final = 30.0
 """A name that passes to another identity takes at most this long to count here. Custodians apply that at once."""

@@ -10,8 +10,6 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.outlook.prospects import Circumstances, Prospect
 
-__all__ = ["OlderJobRequests", "OlderStatusReporter"]
-
 
 class OlderJobRequests(JobRequests):
     async def _require_releasable(self, manifest: Manifest, envelope: bytes) -> None:

@@ -25,8 +25,6 @@ from keyquorum_core.ceremony.states import Kind, Step
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["NoLostEpochs", "OlderCeremonies", "OlderMaking", "OlderTending"]
-
 
 class OlderMaking(Making):
     async def enter_activate(self, certificate: bytes) -> None:

@@ -13,8 +13,6 @@ from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
-__all__ = ["tell_custodians"]
-
 
 async def tell_custodians(fanout: Fanout, changes: Changes, request: RevokeGrantRequest) -> pb.RevokeGrantResponse:
     """Pass the revocation of a grant or service to every custodian."""

@@ -24,8 +24,6 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["adopt_header_copies", "delete_header_copies"]
-
 _PREFIX: Final = "headers"
 
 

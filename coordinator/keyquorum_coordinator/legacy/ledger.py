@@ -10,8 +10,6 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["OlderAuthority", "OlderChanges", "OlderHeirs", "UnstatedRosters"]
-
 
 class OlderChanges(Changes):
     def require_deciding(self) -> None:

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["MODULES", "NAMES"]
-
 MODULES: Final = {
     "keyquorum_coordinator.ceremonies.rejoin": "keyquorum_coordinator.ledger.restoring.rejoin",
     "keyquorum_coordinator.jobs.artifacts": "keyquorum_coordinator.jobs.stored.artifacts",
@@ -46,11 +44,11 @@ MODULES: Final = {
     "keyquorum_coordinator.ledger.tile_store": "keyquorum_coordinator.ledger.stores.tile_store",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
-    "keyquorum_coordinator.health.storage": {
-        "ARTIFACTS": "keyquorum_runtime.outlook.storage:STORE",
-    },
     "keyquorum_coordinator.api.access": {
         "Desk": "keyquorum_coordinator.api.requests.jobs:JobRequests",
+    },
+    "keyquorum_coordinator.api.certificates": {
+        "REFUSED": "keyquorum_coordinator.backup.withdrawals:REFUSED",
     },
     "keyquorum_coordinator.api.cluster_status": {
         "Standing": "keyquorum_coordinator.api.cluster_status:StatusReporter",
@@ -61,13 +59,38 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "keyquorum_coordinator.ceremonies.manager": {
         "CeremonyRecord": "keyquorum_coordinator.ceremonies.manager:StoredCeremony",
-        "Progress": "keyquorum_coordinator.ceremonies.manager:CeremonyProgress",
+        "Progress": "keyquorum_coordinator.ceremonies.driver:CeremonyProgress",
+    },
+    "keyquorum_coordinator.drills.identity": {
+        "DRILL_OWNER": "keyquorum_core.joining.request:DRILL_OWNER",
+    },
+    "keyquorum_coordinator.health.storage": {
+        "ARTIFACTS": "keyquorum_runtime.outlook.storage:STORE",
     },
     "keyquorum_coordinator.jobs.releasing.releases": {
         "Shown": "keyquorum_coordinator.jobs.releasing.releases:ProvenLeaf",
     },
+    "keyquorum_coordinator.jobs.services": {
+        "leased": "keyquorum_coordinator.jobs.places:leased",
+        "leave": "keyquorum_coordinator.jobs.places:leave",
+        "refused": "keyquorum_coordinator.jobs.places:refused",
+        "take_place": "keyquorum_coordinator.jobs.places:take_place",
+    },
+    "keyquorum_coordinator.jobs.stored.artifacts": {
+        "ArtifactState": "keyquorum_coordinator.jobs.stored.uploads:ArtifactState",
+        "CHUNK": "keyquorum_coordinator.jobs.stored.uploads:CHUNK",
+        "Upload": "keyquorum_coordinator.jobs.stored.uploads:Upload",
+        "WriteRight": "keyquorum_coordinator.jobs.stored.uploads:WriteRight",
+    },
     "keyquorum_coordinator.jobs.stored.records": {
         "Job": "keyquorum_coordinator.jobs.stored.records:StoredJob",
         "JobEvent": "keyquorum_coordinator.jobs.stored.records:StoredJobEvent",
+    },
+    "keyquorum_coordinator.ledger.sequencer": {
+        "Entry": "keyquorum_coordinator.ledger.log:Entry",
+    },
+    "keyquorum_coordinator.storage.database": {
+        "database_file": "keyquorum_coordinator.storage.engine:database_file",
+        "make_engine": "keyquorum_coordinator.storage.engine:make_engine",
     },
 }

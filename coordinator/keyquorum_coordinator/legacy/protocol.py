@@ -27,8 +27,6 @@ from keyquorum_coordinator.legacy.ledger import OlderAuthority, OlderChanges, Ol
 from keyquorum_coordinator.legacy.revocation_relay import OlderWithdrawals
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["Protocol", "protocol_of"]
-
 
 class Protocol(NamedTuple):
     """The parts that differ. The defaults are today's."""

@@ -19,8 +19,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["OlderWithdrawals"]
-
 _CALL_SECONDS: Final = 5.0
 
 _log = logger()

@@ -12,8 +12,6 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.index.tables import PositionRow
 from keyquorum_coordinator.storage.plain import within
 
-__all__ = ["note_first_start"]
-
 _WRITERS: Final = "writers"
 _ALL_CHANGED: Final = """
 INSERT INTO records (kind, id, number, settled) SELECT DISTINCT kind, id, 0, false FROM records WHERE number > 0

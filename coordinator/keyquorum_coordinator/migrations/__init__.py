@@ -16,8 +16,6 @@ from sqlalchemy.exc import DBAPIError
 from keyquorum_coordinator.storage.engine import lock_key, writing
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
-__all__ = ["HEAD", "REVISIONS", "create", "current_revision", "revision_of", "upgrade"]
-
 REVISIONS: Final = tuple(sorted(each.name[:4] for each in Path(__file__).parent.glob("versions/**/[0-9]*.py")))
 """All revisions that this version knows, oldest first. A test compares them with the scripts."""
 HEAD: Final = REVISIONS[-1]

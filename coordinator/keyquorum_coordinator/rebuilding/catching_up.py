@@ -34,8 +34,6 @@ from keyquorum_runtime.outlook.storage import REBUILDING
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["CatchingUp"]
-
 _POSITION: Final = "store"
 _FIRST: Final = things.CHANGE, things.ROSTER, things.DATA_SET
 _PASSES: Final = _FIRST[:2], _FIRST[2:], [each for each in things.KINDS.values() if each not in _FIRST]

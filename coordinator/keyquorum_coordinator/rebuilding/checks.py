@@ -40,8 +40,6 @@ from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.blocks.layout import Layout
 from keyquorum_runtime.blocks.records import Record
 
-__all__ = ["RecordChecks", "check_signatures"]
-
 _GENERATION: Final = re.compile(r"[0-9a-z]{1,32}")
 _Row = dict[str, Any]
 """Its values have the types of their columns."""

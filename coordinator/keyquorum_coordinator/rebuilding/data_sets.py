@@ -27,8 +27,6 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.operators.bulletin import peek_bulletin
 
-__all__ = ["CiphertextNeededError", "Evidence", "LedgerNeededError", "merge_data_set"]
-
 _Row = dict[str, Any]
 
 

@@ -17,8 +17,6 @@ from keyquorum_coordinator.storage.index.things import Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_runtime.blocks.records import PER_FOLDER, PREFIX, RecordName, folder_of
 
-__all__ = ["Difference", "differences"]
-
 
 class Difference(NamedTuple):
     """Of one folder, each list in order."""

@@ -20,8 +20,6 @@ from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended
 from keyquorum_core.leaves.types import Change, Result, ResultOfRanks
 
-__all__ = ["SHOWN_SECONDS", "among_leaves", "describe", "find_missing", "note", "summary"]
-
 SHOWN_SECONDS: Final = 3 * 86400
 _NAMED: Final = 4
 _REMEDY: Final = "Copy the store's newest copy over it (docs/guides/recover.md), or have the owners repeat this"

@@ -34,8 +34,6 @@ from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["merge"]
-
 _Row = dict[str, Any]
 
 

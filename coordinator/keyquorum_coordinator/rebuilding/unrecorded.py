@@ -20,8 +20,6 @@ from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["check_ciphertext", "check_lost_ciphertext", "note_unrecorded"]
-
 _AT_ONCE: Final = 256
 
 _log = logger()

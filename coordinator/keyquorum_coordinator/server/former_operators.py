@@ -15,8 +15,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.rpc.guard import Peer
 
-__all__ = ["require_not_removed"]
-
 _UNSIGNED: Final = frozenset(
     f"/keyquorum.v1.{method}" for method in ("Keys/CancelCeremony", "Drills/Run", "Drills/Cancel", "Certificates/Renew")
 )

@@ -54,8 +54,6 @@ from keyquorum_runtime.rpc.guard import Guard, Peer
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
 
-__all__ = ["call_limits", "open_listener"]
-
 _MAX_RECEIVE = (4 << 20) + (64 << 10)  # the largest message has an evidence document and its presentation
 _MAX_CALLS = 1024  # of each role
 _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one

@@ -10,8 +10,6 @@ from typing import IO
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
-__all__ = ["lock_folder", "lock_new_folder"]
-
 _STOP_LOCK = "serve.lock"
 
 

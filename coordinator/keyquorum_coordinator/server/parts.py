@@ -59,15 +59,14 @@ from keyquorum_coordinator.metrics import Metrics
 from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.server.lock import lock_folder
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.generations import restore_id_in
 from keyquorum_coordinator.storage.index.records import Records
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
 from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults
-
-__all__ = ["SERVICES", "Parts"]
 
 SERVICES = tuple(
     f"keyquorum.v1.{name}" for name in ("Cluster", "Keys", "Jobs", "Artifacts", "Workers", "Revocations", "Drills")

@@ -33,8 +33,6 @@ from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["CoordinatorServer", "serve"]
-
 T = TypeVar("T")
 
 _log = logger()

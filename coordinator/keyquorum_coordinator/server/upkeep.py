@@ -23,8 +23,6 @@ from keyquorum_runtime.outlook.findings import state_and_cause
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
 
-__all__ = ["loops"]
-
 _SWEEP_SECONDS = 1.0
 _HEADERS_SECONDS = 60.0
 _MEASURE_SECONDS = 5.0

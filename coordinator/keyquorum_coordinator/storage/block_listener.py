@@ -32,8 +32,6 @@ from keyquorum_runtime.blocks.layout import SAME_HOST
 from keyquorum_runtime.disk.uncached import aligned_memory
 from keyquorum_runtime.listeners.ports import parse_address
 
-__all__ = ["BlockListener", "read_head"]
-
 _CONNECTIONS: Final = 48  # each can hold a block. A caller that is turned away uses the coordinator's calls
 _OPEN_URLS: Final = 8192  # a caller whose URL was forgotten uses the calls too
 _SPARE_BUFFERS: Final = 8  # new pages for a block take longer than receiving several

@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["ChangeRow"]
-
 
 class ChangeRow(Base):
     """An envelope, with its own digest and that of its payload. ``owner`` is empty unless an owner signed it."""

@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, Session, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["CollateralRow", "key_set_audience", "stored_key_set"]
-
 
 class CollateralRow(Base):
     """The newest bundle for a worker or for the custodians, and the protobuf messages that the worker last sent.

@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["DataSetRow", "NoticeCursorRow", "NoticeRow"]
-
 
 class DataSetRow(Base):
     """A stored data set. It is ``complete`` once the object store has had all its blocks."""

@@ -36,9 +36,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from keyquorum_coordinator.storage.engine import (
     LONGEST_TRANSACTION,
-    database_file,
     lock_key,
-    make_engine,
     outcome_unknown,
     transaction,
     watch_server,
@@ -49,30 +47,6 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.times import duration
-
-__all__ = [
-    "ArtifactPartRow",
-    "ArtifactRow",
-    "Base",
-    "BulletinRow",
-    "CeremonyAnswerRow",
-    "CeremonyReceiptRow",
-    "CeremonyRow",
-    "ClockRow",
-    "CosignatureRow",
-    "Database",
-    "DrillPartRow",
-    "DrillRow",
-    "EventRow",
-    "JobRow",
-    "KeyRow",
-    "LogPieceRow",
-    "OutboxRow",
-    "ReceiptRow",
-    "ReleaseRow",
-    "database_file",
-    "make_engine",
-]
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -23,24 +23,6 @@ from sqlalchemy.orm import Session
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 
-__all__ = [
-    "LONGEST_TRANSACTION",
-    "database_file",
-    "failed",
-    "first_statements",
-    "is_patient",
-    "is_writing",
-    "lock_key",
-    "make_engine",
-    "note_server",
-    "outcome_unknown",
-    "patient",
-    "transaction",
-    "use_disk_space",
-    "watch_server",
-    "writing",
-]
-
 T = TypeVar("T")
 
 _CONNECT_SECONDS: Final = 5

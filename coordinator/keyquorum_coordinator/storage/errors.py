@@ -8,8 +8,6 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 
-__all__ = ["cause_of", "dump_error", "load_error"]
-
 _CAUSE_CHARACTERS: Final = 400
 _KINDS: dict[str, type[KeyquorumError]] = {
     kind.kind: kind for kind in (MalformedError, RefusedError, UnavailableError, StateError, KeyquorumError)

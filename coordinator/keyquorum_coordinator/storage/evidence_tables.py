@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["EvidencePieceRow"]
-
 
 class EvidencePieceRow(Base):
     """An evidence document without its long values, or one such value. ``day`` is its last use, in days since 1970."""

@@ -11,8 +11,6 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import Database
 
-__all__ = ["GroupedWrites"]
-
 _AT_ONCE: Final = 500
 _PAUSE: Final = 0.1
 

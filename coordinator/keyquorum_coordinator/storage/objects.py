@@ -32,8 +32,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.disk.atomic import publish, sync_file, write_staged
 from keyquorum_runtime.disk.files import local_folder
 
-__all__ = ["URL_SECONDS", "ObjectStorage", "Objects", "cause_of", "open_objects", "stored"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

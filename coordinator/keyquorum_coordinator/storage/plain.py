@@ -17,8 +17,6 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.engine import failed, first_statements, is_patient, is_writing, note_server
 
-__all__ = ["Statements", "look_up", "marks", "plain_transaction", "run_plain", "run_single", "single_query", "within"]
-
 T = TypeVar("T")
 
 

@@ -22,8 +22,6 @@ from psycopg.types.string import StrDumper
 
 from keyquorum_core.times import duration
 
-__all__ = ["TimedConnection", "Watchdog", "connect"]
-
 _LOOK_SECONDS: Final = 0.25
 _CHECK_SECONDS: Final = 1.0
 """How long a connection is used without asking again whether its server accepts writes."""

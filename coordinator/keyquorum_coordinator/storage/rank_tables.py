@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["OfferRow", "SeatRow"]
-
 
 class OfferRow(Base):
     """A waiting worker, and the ids of the jobs in which it could take a rank, joined by spaces. It stays free."""

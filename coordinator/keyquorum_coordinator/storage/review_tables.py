@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["HeldRow", "MailboxRow", "RequestRow"]
-
 
 class MailboxRow(Base):
     """An owner's signed key for requests."""

@@ -12,8 +12,6 @@ from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import earlier_rosters
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["keep_roster", "later_digests", "older_rosters", "previous_roster", "stored_previous_rules"]
-
 
 def keep_roster(session: Session, roster: Roster, envelope: bytes) -> None:
     """Store the current roster, or an earlier one."""

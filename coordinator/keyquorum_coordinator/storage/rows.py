@@ -12,8 +12,6 @@ from sqlalchemy.orm import Session, class_mapper
 from keyquorum_coordinator.storage.database import Base
 from keyquorum_coordinator.storage.plain import Statements, marks
 
-__all__ = ["add_row", "by_key", "copies"]
-
 R = TypeVar("R", bound=Base)
 
 

@@ -17,6 +17,4 @@ from keyquorum_coordinator.storage import (  # noqa: F401 - they fill Base
 from keyquorum_coordinator.storage.database import Base
 from keyquorum_coordinator.storage.index import tables  # noqa: F401 - it fills Base
 
-__all__ = ["TABLES"]
-
 TABLES: Final = Base.metadata

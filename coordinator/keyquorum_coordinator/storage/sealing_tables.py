@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["EndorsementRow", "GrantRow"]
-
 
 class EndorsementRow(Base):
     """A custodian's latest ``EndorseResponse`` for the sealing key of an epoch."""

@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["ReplicaRow", "ServiceHeaderRow", "ServiceRow"]
-
 
 class ServiceRow(Base):
     __tablename__ = "services"

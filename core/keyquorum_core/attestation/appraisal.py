@@ -40,8 +40,6 @@ from keyquorum_core.times import between, duration, moment
 if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
 
-__all__ = ["Appraisal", "appraise", "check_continues"]
-
 
 @dataclass(frozen=True)
 class Appraisal:

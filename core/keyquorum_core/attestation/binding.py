@@ -13,8 +13,6 @@ from collections.abc import Sequence
 
 from keyquorum_core.encoding.transcript import H, transcript
 
-__all__ = ["gpu_digest", "gpu_nonce", "report_data", "report_transcript"]
-
 
 def gpu_nonce(challenge: bytes, hpke_key: bytes) -> bytes:
     """The 32-byte nonce for each GPU. It commits to the challenge and to the worker's encoded HPKE public key."""

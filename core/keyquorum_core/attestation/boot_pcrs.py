@@ -7,8 +7,6 @@ from collections.abc import Collection, Iterable
 from keyquorum_core.attestation.findings import Finding, finding
 from keyquorum_core.errors import Reason
 
-__all__ = ["boot_pcr_warnings", "check_boot_pcrs"]
-
 _NEEDED = (
     2,  # the host could offer the firmware a driver, which runs before the kernel
     9,  # the host could give the boot stub more arguments or files, such as another `init`

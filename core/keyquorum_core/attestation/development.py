@@ -35,8 +35,6 @@ from keyquorum_core.attestation.sev_snp.products import CPUID_MODELS, Product
 from keyquorum_core.attestation.sev_snp.report import CHIP_ID_BYTES, REPORT_BYTES, SIGNED_BYTES
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["DEVELOPMENT_TCB", "MEASUREMENT", "DevelopmentChip", "DevelopmentVendor", "development_reference"]
-
 DEVELOPMENT_TCB: Mapping[str, int] = {"fmc": 1, "bootloader": 3, "tee": 1, "snp": 8, "microcode": 115}
 MEASUREMENT = "6b65797175" + "00" * 43  # the development platform's launch measurement: "keyqu", then zeros
 _CA_SECONDS = 25 * 365 * 86400

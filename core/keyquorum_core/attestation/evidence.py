@@ -22,16 +22,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.release.protocol import challenge
 
-__all__ = [
-    "MAX_DOCUMENT_BYTES",
-    "NVIDIA_GPU",
-    "NVIDIA_SWITCH",
-    "SERVICE_TOKENS",
-    "EvidenceDocument",
-    "EvidenceItem",
-    "WindowNonce",
-]
-
 MAX_DOCUMENT_BYTES = 4 << 20
 NVIDIA_GPU = "nvidia-gpu"
 """The only type that can have several items in a document."""

@@ -29,22 +29,6 @@ from keyquorum_core.attestation.tpm_counters import QuoteState
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 
-__all__ = [
-    "FOREVER",
-    "AppraisedItem",
-    "Case",
-    "Endorser",
-    "EvidenceType",
-    "NoTpmRecords",
-    "TpmRecords",
-    "find_type",
-    "load_type",
-    "only_the_vendors_word",
-    "pcr_registers",
-    "refuse_endorsements",
-    "unwrapped",
-]
-
 FOREVER: Final = 253402300799  # 9999-12-31T23:59:59Z
 
 Section = TypeVar("Section")

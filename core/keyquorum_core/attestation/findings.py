@@ -12,8 +12,6 @@ from typing import TypeVar
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
-__all__ = ["Finding", "attempt", "closest", "finding", "require", "root_finding", "under"]
-
 _Image = TypeVar("_Image")
 
 

@@ -17,8 +17,6 @@ from keyquorum_core.attestation.evidence_type import find_type
 from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["SHARED_HOST", "identities_in"]
-
 SHARED_HOST: Final = HardwareId("sev-snp-vlek", "")
 """A host whose reports a VLEK signs. It can be any machine that the inventory lists by a VLEK."""
 

@@ -24,8 +24,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 
-__all__ = ["HARDWARE", "INVENTORY", "HardwareId", "Inspection", "Inventory", "Machine"]
-
 _WHAT = "inventory"
 _MAX_MACHINES = 32768
 _MAX_IDS = 64

@@ -14,8 +14,6 @@ from keyquorum_core.attestation.formats.claimed_roots import pem_certificates
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 
-__all__ = ["Claimed", "claims_development", "hardware_item"]
-
 _MIN_IDENTITY_BYTES = 8
 _CARRIERS = {kind: name for name, entry in EVIDENCE_TYPES.items() for kind in entry.hardware}
 

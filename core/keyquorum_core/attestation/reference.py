@@ -20,8 +20,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 
-__all__ = ["REFERENCE_VALUES", "ReferenceValues"]
-
 _WHAT = "reference values"
 _MAX_EVIDENCE_AGE = 7 * 24 * 3600
 

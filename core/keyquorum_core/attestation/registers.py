@@ -9,8 +9,6 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.evidence_type import find_type
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["measurements", "registers_of"]
-
 
 def registers_of(document: bytes, appraisal: Appraisal) -> dict[str, str]:
     """Values such as ``tpm2.pcr9`` in hex, and the names of images. Raises ``DIGEST`` for another appraisal."""

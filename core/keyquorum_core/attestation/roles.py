@@ -13,8 +13,6 @@ from typing import Final, TypeAlias
 from keyquorum_core.attestation.formats.reference_members import bad, unique
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["AGENT", "ROLES", "WORKER", "AcceptedImage", "Roles", "common_roles", "end_of", "read_roles"]
-
 WORKER: Final = "worker"
 AGENT: Final = "agent"
 ROLES: Final = frozenset({WORKER, AGENT})

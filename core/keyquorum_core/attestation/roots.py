@@ -12,8 +12,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-__all__ = ["AMD_ROOTS", "AWS_NITRO_ROOTS", "INTEL_ROOTS", "NVIDIA_DEVICE_ROOTS", "NVIDIA_RIM_ROOTS"]
-
 AMD_ROOTS: Mapping[str, str] = MappingProxyType(
     {
         "9f056bee44377e29308cb5ffa895bdfb62d18881fa6bed8d6f075b0204089cb9": "Milan",

@@ -22,8 +22,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.times import moment
 
-__all__ = ["MAX_SERVICES", "MAX_TOKEN", "TYPES", "Service", "Token", "check_tokens"]
-
 MAX_SERVICES = 8
 TYPES = ("sev-snp", "tdx", "az-snp-vtpm", "az-tdx-vtpm")
 """The types of evidence that a token can be about."""

@@ -13,8 +13,6 @@ from dataclasses import dataclass
 
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["QuoteState", "check_later", "proceed"]
-
 
 @dataclass(frozen=True, slots=True)
 class QuoteState:

@@ -29,8 +29,6 @@ from keyquorum_core.ledger.tiles import MAX_ENTRY
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, open_roster, peek_roster
 
-__all__ = ["BackupCheck", "Checked"]
-
 _MAX_SUBJECTS: Final = 64 << 10
 _STATES: Final = frozenset(map(str, State))
 

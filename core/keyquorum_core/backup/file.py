@@ -53,21 +53,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.job.artifact import KEY_BYTES, DecryptingReader, EncryptingWriter
 from keyquorum_core.quorum import MAX_SEEDS_EACH
 
-__all__ = [
-    "BACKUP_TYPE",
-    "KEYSTORE",
-    "MAGIC",
-    "MAX_RECIPIENTS",
-    "TOKEN",
-    "BackedEpoch",
-    "BackupOpening",
-    "BackupReader",
-    "BackupStatement",
-    "BackupWriter",
-    "fingerprint",
-    "open_statement",
-]
-
 BACKUP_TYPE: Final = "application/vnd.keyquorum.backup.v1+json"
 MAGIC: Final = b"keyquorum/v1/backup\n"
 MAX_RECIPIENTS: Final = 16

@@ -19,20 +19,6 @@ from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
 from keyquorum_core.encoding.strict_json import canonical
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "SEEDS_EACH",
-    "SHAPES",
-    "Record",
-    "join",
-    "pack_leaves",
-    "pack_seeds",
-    "read_records",
-    "split",
-    "unpack_leaves",
-    "unpack_seeds",
-    "write_record",
-]
-
 _INT: Final = "integer"
 _TEXT: Final = "text"
 _HASH: Final = "32 bytes as hex"

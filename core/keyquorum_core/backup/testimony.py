@@ -34,20 +34,6 @@ from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.times import moment
 
-__all__ = [
-    "MAX_TESTIMONY",
-    "NONCE_BYTES",
-    "NONCE_LIFETIME",
-    "TESTIMONY_SKEW",
-    "TESTIMONY_TYPE",
-    "TESTIMONY_TYPE_2",
-    "TESTIMONY_VERSION",
-    "Known",
-    "KnownEpoch",
-    "Testimony",
-    "sign_testimony",
-]
-
 TESTIMONY_TYPE: Final = "application/vnd.keyquorum.testimony.v1+json"
 TESTIMONY_TYPE_2: Final = "application/vnd.keyquorum.testimony.v2+json"
 """The second version. It also says which epoch numbers are used."""

@@ -28,8 +28,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 
-__all__ = ["OPTIONAL_KINDS", "Proof", "UnprovenError", "ends_of_epochs", "judge", "open_testimony"]
-
 OPTIONAL_KINDS: Final = ("export-list", "issuers", "members", "policy", "sanctions-list")
 """The kinds of document that not every custodian takes from the operators. They are compared only if both have one."""
 _MAX_TESTIMONIES: Final = 256

@@ -17,16 +17,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads, require_few_value
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 
-__all__ = [
-    "open_certificate",
-    "open_certificate_of",
-    "peek_certificate",
-    "peek_plan",
-    "read_certificate",
-    "require_quorum",
-    "verify_certificate",
-]
-
 _WHAT: Final = "epoch certificate"
 _KEPT_BYTES: Final = 1 << 18
 

@@ -27,16 +27,6 @@ from keyquorum_core.deciding import decisions, is_deciding
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.quorum import Quorum
 
-__all__ = [
-    "check_certificate",
-    "check_commitments",
-    "check_present",
-    "check_seeds",
-    "check_signed",
-    "check_signers",
-    "right_seeds",
-]
-
 
 def check_present(plan: CeremonyPlan, present: Collection[str]) -> tuple[str, ...]:
     """Checks that the custodians present may make the epoch without the others. Returns the absent ones, sorted.

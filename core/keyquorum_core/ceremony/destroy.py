@@ -17,15 +17,6 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.statements import SeedCount, Statement
 from keyquorum_core.encoding.members import Time
 
-__all__ = [
-    "CONSENT_TYPE",
-    "DESTRUCTION_RECEIPT_TYPE",
-    "Consent",
-    "DestructionReceipt",
-    "check_consents",
-    "check_receipts",
-]
-
 CONSENT_TYPE: Final = "application/vnd.keyquorum.destruction-consent.v1+json"
 DESTRUCTION_RECEIPT_TYPE: Final = "application/vnd.keyquorum.destruction-receipt.v1+json"
 

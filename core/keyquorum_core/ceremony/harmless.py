@@ -11,8 +11,6 @@ from typing import Final
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
 
-__all__ = ["GUARDED", "HARMLESS", "needs_threshold"]
-
 HARMLESS: Final = {
     "ceremony_id": "it only names the ceremony",
     "epoch": "custodians check that the number is free",

@@ -20,8 +20,6 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import MAX_CUSTODIANS
 from keyquorum_core.times import duration
 
-__all__ = ["MAX_LEASE", "MIN_LEASE", "STRICTER", "KeyPolicy"]
-
 _HOUR: Final = 3600
 _DAY: Final = 24 * _HOUR
 _TEN_YEARS: Final = 3653 * _DAY

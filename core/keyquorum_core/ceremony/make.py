@@ -38,27 +38,6 @@ from keyquorum_core.encoding.transcript import H, H_each, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.quorum import MAX_CUSTODIANS, MAX_SEEDS_EACH, Quorum
 
-__all__ = [
-    "CERTIFICATE_TYPE",
-    "COMMITMENTS_TYPE",
-    "MAX_CERTIFICATE",
-    "PARTS_TYPE",
-    "PART_SIZE",
-    "SEED_SIZE",
-    "Commitments",
-    "EpochCertificate",
-    "KeptSeed",
-    "PartsHeader",
-    "Seed",
-    "before_seed",
-    "commitment",
-    "commitments_to",
-    "derive_seeds",
-    "headers_digest",
-    "new_parts",
-    "seed",
-]
-
 PARTS_TYPE: Final = "application/vnd.keyquorum.ceremony-parts.v2+json"
 COMMITMENTS_TYPE: Final = "application/vnd.keyquorum.ceremony-commitments.v1+json"
 CERTIFICATE_TYPE: Final = "application/vnd.keyquorum.epoch-certificate.v1+json"

@@ -27,21 +27,6 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.quorum import Quorum
 
-__all__ = [
-    "CEREMONY_KEY_TYPE",
-    "CeremonyKey",
-    "SealedPart",
-    "check_header",
-    "check_keys",
-    "co_holders",
-    "open_parts",
-    "parts_header",
-    "parts_info",
-    "seal_parts",
-    "shared_indices",
-    "usable_suite",
-]
-
 CEREMONY_KEY_TYPE: Final = "application/vnd.keyquorum.ceremony-key.v1+json"
 
 

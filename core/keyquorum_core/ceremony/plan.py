@@ -41,25 +41,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_core.times import between, moment
 
-__all__ = [
-    "MAX_PLAN",
-    "MAX_SCHEDULED_GAP",
-    "MAX_SKIPPED",
-    "NO_EPOCH",
-    "PLAN_TYPE",
-    "SHORT_PLAN",
-    "CeremonyPlan",
-    "OrderedBy",
-    "OrderedPlan",
-    "check_date",
-    "check_order",
-    "check_plan",
-    "new_ceremony_id",
-    "open_plan",
-    "renumbered",
-    "unsigned_plan",
-]
-
 PLAN_TYPE: Final = "application/vnd.keyquorum.ceremony-plan.v1+json"
 MAX_PLAN: Final = 1 << 17
 SHORT_PLAN: Final = 7000

@@ -36,26 +36,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.quorum import MAX_CUSTODIANS, MAX_SEEDS_EACH
 from keyquorum_core.times import between, moment
 
-__all__ = [
-    "GIFT_TYPE",
-    "MAX_GIFT",
-    "REBUILD_RECEIPT_TYPE",
-    "REBUILD_REQUEST_TYPE",
-    "REQUEST_LIFETIME",
-    "Gift",
-    "RebuildReceipt",
-    "RebuildRequest",
-    "Rebuilt",
-    "check_gift",
-    "check_rebuilt",
-    "check_request",
-    "choose",
-    "gift_info",
-    "lacking_error",
-    "open_gift",
-    "seal_gift",
-]
-
 REBUILD_REQUEST_TYPE: Final = "application/vnd.keyquorum.rebuild-request.v2+json"
 GIFT_TYPE: Final = "application/vnd.keyquorum.rebuild-gift.v1+json"
 REBUILD_RECEIPT_TYPE: Final = "application/vnd.keyquorum.rebuild-receipt.v1+json"

@@ -14,8 +14,6 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import MAX_CUSTODIANS, MAX_SEEDS_EACH
 
-__all__ = ["Digests", "PublicKey", "SeedCount", "Statement"]
-
 
 def _read_digests(payload: Fields, name: str) -> dict[str, str]:
     entries = payload.object(name).rest()

@@ -18,23 +18,6 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-__all__ = [
-    "APPROVAL_PATIENCE",
-    "FINAL",
-    "MAKING",
-    "MOVES",
-    "PHASES",
-    "PLAN_LIFETIME",
-    "PLAN_SKEW",
-    "POSITIONS",
-    "REBUILDING",
-    "Kind",
-    "Phase",
-    "State",
-    "Step",
-    "phase",
-]
-
 
 class Kind(StrEnum):
     """The purpose of a ceremony."""

@@ -16,8 +16,6 @@ from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["HELD_BACK", "UNDECIDED", "Confirmation", "Outcome", "Stated", "Statements"]
-
 T = TypeVar("T", bound=Hashable)
 HELD_BACK = "the change waits for its admin"
 UNDECIDED = "it waits until the change is committed"

@@ -15,20 +15,6 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin
 
-__all__ = [
-    "APPROVED",
-    "MAX_APPROVERS",
-    "MAX_DOCUMENT",
-    "REFUSED",
-    "REPLACED",
-    "Approval",
-    "ApprovalRequest",
-    "Asker",
-    "Vote",
-    "approved",
-    "decision",
-]
-
 MAX_APPROVERS: Final = 32
 MAX_DOCUMENT: Final = 512 << 10
 """The largest manifest or key request that a request for approvals can show, in bytes."""

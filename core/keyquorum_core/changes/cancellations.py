@@ -19,19 +19,6 @@ from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 
-__all__ = [
-    "CANCELLED",
-    "COMPLETED",
-    "KIND",
-    "Cancellation",
-    "Ending",
-    "ceremony_topic",
-    "consent_topic",
-    "judge_cancellation",
-    "open_cancellation",
-    "require_not_cancelled",
-]
-
 KIND: Final = "cancellation"
 CANCELLED: Final = "cancelled"
 COMPLETED: Final = "completed"

@@ -16,8 +16,6 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["KIND", "Decided", "judge_decided"]
-
 KIND: Final = "decided"
 
 

@@ -34,29 +34,6 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 if TYPE_CHECKING:
     from keyquorum_core.datasets.header import DataSetHeader
 
-__all__ = [
-    "ACTIONS",
-    "DECRYPT",
-    "ENCRYPT",
-    "MAX_DELEGATIONS",
-    "RESULTS",
-    "STORE",
-    "SUBMIT",
-    "USE_DATA",
-    "Delegation",
-    "Delegations",
-    "Term",
-    "delegated",
-    "delegations_topic",
-    "in_ledger",
-    "no_delegation",
-    "not_a_sealer",
-    "only_the_teams_key",
-    "require_not_removed",
-    "sealer",
-    "undated",
-]
-
 SUBMIT: Final = "submit"
 RESULTS: Final = "results"
 USE_DATA: Final = "use-data"

@@ -37,23 +37,6 @@ from keyquorum_core.operators.bulletin import Bulletin, verify_bulletin
 if TYPE_CHECKING:
     from keyquorum_core.job.data_notice import DataNotice
 
-__all__ = [
-    "CATALOGUE",
-    "EPOCH",
-    "ERASED",
-    "ERASURE",
-    "KEY",
-    "Erasure",
-    "Span",
-    "epoch_topic",
-    "erasure_of",
-    "judge_certificate",
-    "judge_erasure",
-    "key_topic",
-    "name_certificate",
-    "too_late",
-]
-
 KEY: Final = "key"
 """The kind of the topic with a key's certificates."""
 EPOCH: Final = "epoch"

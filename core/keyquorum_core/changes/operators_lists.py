@@ -14,8 +14,6 @@ from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 
-__all__ = ["lists_revoking_more", "marks_of", "require_entries_kept"]
-
 
 def require_entries_kept(change: Bulletin, state: State) -> None:
     """Raises :class:`RefusedError` (``ROLLBACK``) for a list of revocations that drops an entry of the one in force."""

@@ -25,8 +25,6 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bull
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
 
-__all__ = ["MISSING_HISTORY", "PATIENCE", "OwnerValue", "ended", "from_lost_history"]
-
 MISSING_HISTORY: Final = "the cluster was restored with missing history"
 """Clients recognise the refusal by these words, which custodians of release 0.4 use too."""
 PATIENCE: Final = 600

@@ -14,8 +14,6 @@ from keyquorum_core.changes.statement import Statement, TopicState
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["ClaimedEpoch", "has_erased", "same_committee"]
-
 
 def has_erased(state: TopicState) -> bool:
     # A custodian that keeps an owner's notice from a lost log also keeps the seeds.

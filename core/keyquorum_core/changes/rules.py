@@ -29,20 +29,6 @@ from keyquorum_core.operators.bulletin import (
 from keyquorum_core.operators.roster import ROSTER_TYPE_3, peek_roster, peek_roster_payload
 from keyquorum_core.operators.succession import open_successor, require_consent
 
-__all__ = [
-    "MAX_CONTENT",
-    "NO_HISTORY",
-    "WAITING_KINDS",
-    "WHEN_OVER",
-    "Named",
-    "effect_of",
-    "judge",
-    "leaf_of",
-    "name_of",
-    "next_history",
-    "operators_topic",
-]
-
 MAX_CONTENT: Final = MAX_BULLETIN_ENVELOPE
 NO_HISTORY: Final = H("keyquorum/v1/change-history").hex()
 """The history of a ledger without changes."""

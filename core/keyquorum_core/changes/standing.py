@@ -9,17 +9,6 @@ from keyquorum_core.changes.state import State, meaning, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = [
-    "REVOKED_POLICIES",
-    "Standing",
-    "first_named",
-    "renamed",
-    "require_not_revoked",
-    "require_roster_not_revoked",
-    "revoked",
-    "revoked_roster",
-]
-
 
 class Standing(StrEnum):
     """What the operators' lists last said about an owner or a roster."""

@@ -12,17 +12,6 @@ from keyquorum_core.operators.bulletin import Bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
 
-__all__ = [
-    "Effect",
-    "InForce",
-    "State",
-    "meaning",
-    "require_in_time",
-    "require_predecessor",
-    "roster_in_force",
-    "verify_custodians_word",
-]
-
 T = TypeVar("T")
 _MAX_WORD: Final = 16 << 10
 """A custodian's word needs only one signature."""

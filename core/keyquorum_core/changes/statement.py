@@ -26,20 +26,6 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX
 
-__all__ = [
-    "LOSS",
-    "MAX_ASKED",
-    "MAX_ATTACHED",
-    "MAX_OWNERS",
-    "MAX_PUBLISHED",
-    "STATEMENT_TYPE",
-    "Question",
-    "Statement",
-    "TopicState",
-    "read_loss",
-    "state_loss",
-]
-
 STATEMENT_TYPE: Final = "application/vnd.keyquorum.statement.v1+json"
 MAX_ATTACHED: Final = 30 << 20
 """Bytes for the attachments of one kind in an answer. Each custodian has an equal share."""

@@ -26,8 +26,6 @@ else:
 
     T = TypeVar("T", covariant=True)
 
-__all__ = ["ROSTER", "UPGRADED", "Topic", "document_topic", "number"]
-
 
 class _Entry(Protocol):
     @property

@@ -43,39 +43,6 @@ from keyquorum_core.operators.roster import Roster
 if TYPE_CHECKING:
     from keyquorum_core.changes.agreement import Stated
 
-__all__ = [
-    "ACCEPTANCE",
-    "KIND",
-    "Acceptance",
-    "Chain",
-    "Step",
-    "Transfer",
-    "Walk",
-    "acceptance_topic",
-    "displaced",
-    "end_period",
-    "follow",
-    "follow_stated",
-    "heirs_name",
-    "judge_acceptance",
-    "judge_transfer",
-    "open_acceptance",
-    "open_transfer",
-    "recovered",
-    "require_accepted",
-    "require_in_control",
-    "retired",
-    "retired_error",
-    "steps_from",
-    "take_effect",
-    "transfer_topic",
-    "transferred",
-    "walk_givers",
-    "walk_holders",
-    "walk_inheritance",
-    "walk_steps",
-]
-
 KIND: Final = "transfer"
 ACCEPTANCE: Final = "acceptance"
 _MAX_ENVELOPE: Final = 1 << 20

@@ -21,20 +21,6 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster
 
-__all__ = [
-    "CANCELLED",
-    "KIND",
-    "OVER",
-    "Ending",
-    "Period",
-    "Waited",
-    "begin",
-    "cancel",
-    "judge_waited",
-    "topic",
-    "waiting",
-]
-
 KIND: Final = "waited"
 OVER: Final = "over"
 CANCELLED: Final = "cancelled"

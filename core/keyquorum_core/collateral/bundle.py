@@ -26,17 +26,6 @@ from keyquorum_core.operators.bulletin import (
 )
 from keyquorum_core.operators.roster import Roster
 
-__all__ = [
-    "CUSTODIANS",
-    "MAX_BUNDLE",
-    "SIGNER",
-    "CollateralBundle",
-    "Signers",
-    "audience_of",
-    "open_bundle",
-    "sign_bundle",
-]
-
 CUSTODIANS: Final = "custodians"
 MAX_BUNDLE: Final = 3 << 20
 _KIND: Final = "collateral"

@@ -15,8 +15,6 @@ from keyquorum_core.attestation.formats.collateral_files import (
     Span,
 )
 
-__all__ = ["complete", "endorse", "spans", "vendor_of"]
-
 
 def _endorser(kind: str) -> Endorser | None:
     found = find_type(kind)

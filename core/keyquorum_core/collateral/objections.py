@@ -15,8 +15,6 @@ from keyquorum_core.attestation.evidence_type import load_type
 from keyquorum_core.attestation.reference import ReferenceValues
 from keyquorum_core.collateral.bundle import CollateralBundle
 
-__all__ = ["check_against", "max_ages"]
-
 
 def max_ages(reference: ReferenceValues) -> dict[str, int]:
     """How old the reference values allow each kind of file to be, in seconds. The strictest section counts."""

@@ -19,8 +19,6 @@ from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["DELEGATE", "MAX_TOKEN", "Delegate", "SealedToken", "delegate_digest"]
-
 MAX_TOKEN: Final = 8192
 
 

@@ -39,18 +39,6 @@ from keyquorum_core.crypto.outer_kem import OuterKEM, OuterKEMs, liboqs_kem
 from keyquorum_core.encoding.transcript import H, transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 
-__all__ = [
-    "MAX_PLAINTEXT",
-    "MAX_PUBLIC",
-    "RecipientKey",
-    "Suite",
-    "check_public",
-    "check_suite",
-    "seal",
-    "suite_available",
-    "suite_of",
-]
-
 MAX_PLAINTEXT: Final = 1 << 20
 """The most bytes that can be sealed."""
 MAX_PUBLIC: Final = 2 << 20

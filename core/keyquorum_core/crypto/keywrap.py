@@ -28,21 +28,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 
-__all__ = [
-    "DEFAULT_MEMLIMIT",
-    "DEFAULT_OPSLIMIT",
-    "KEYS_PURPOSE",
-    "MAX_MEMLIMIT",
-    "MAX_OPSLIMIT",
-    "MIN_MEMLIMIT",
-    "LoadedKeys",
-    "keys_from",
-    "load_keys",
-    "save_keys",
-    "unwrap",
-    "wrap",
-]
-
 DEFAULT_OPSLIMIT: Final = 3
 DEFAULT_MEMLIMIT: Final = 64 << 20
 """In bytes. 3 passes over 64 MiB are the second recommendation of RFC 9106 §4. libsodium uses a single lane."""

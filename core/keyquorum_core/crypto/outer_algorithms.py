@@ -12,8 +12,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-__all__ = ["ALGORITHMS", "Algorithm", "Sizes"]
-
 
 @dataclass(frozen=True, slots=True)
 class Sizes:

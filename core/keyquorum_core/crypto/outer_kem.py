@@ -19,8 +19,6 @@ from typing import Any, Protocol
 from keyquorum_core.crypto.outer_algorithms import ALGORITHMS, Sizes
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
-__all__ = ["OuterKEM", "OuterKEMs", "find_kem", "liboqs_kem"]
-
 
 class OuterKEM(Protocol):
     """A KEM for the outer layer of a nested suite. Sizes are in bytes. Failures raise a :class:`KeyquorumError`."""

@@ -10,8 +10,6 @@ from keyquorum_core.crypto import signing
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, Unverified
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["SignedRecord"]
-
 
 class SignedRecord(ABC):
     """The base class of signed records. A record with declared fields inherits from ``JsonRecord`` first.

@@ -26,28 +26,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads, require_few_value
 from keyquorum_core.encoding.transcript import H, transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = [
-    "IDENTITY_MEMBER",
-    "MAX_ENVELOPE",
-    "MAX_SIGNERS",
-    "ML_DSA_CONTEXT",
-    "PUBLIC_IDENTITY_SIZE",
-    "Identity",
-    "PublicIdentity",
-    "Unverified",
-    "ed25519_public",
-    "keep_signatures",
-    "merge",
-    "open_envelope",
-    "open_multi",
-    "pae",
-    "peek_payload",
-    "peek_type",
-    "set_apart",
-    "sign",
-    "sign_many",
-]
-
 ML_DSA_CONTEXT: Final = b"keyquorum/v1"
 PUBLIC_IDENTITY_SIZE: Final = 32 + 1952
 MAX_ENVELOPE: Final = 1 << 20

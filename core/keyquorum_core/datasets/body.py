@@ -27,24 +27,6 @@ from keyquorum_core.job.artifact import HEADER_BYTES, SEGMENT_BYTES, Segments, p
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = [
-    "BLOCK_BYTES",
-    "BODY_BINDING",
-    "FOOTER_BYTES",
-    "MAGIC",
-    "BodyCipher",
-    "CommittedBody",
-    "block_digest",
-    "block_hasher",
-    "body_digest",
-    "encrypt_blocks",
-    "footer",
-    "plaintext_before",
-    "read_footer",
-    "segments_of",
-    "trailer",
-]
-
 MAGIC: Final = b"keyquorum-sealed-v1\n"
 BLOCK_BYTES: Final = 8 * SEGMENT_BYTES
 BODY_BINDING: Final = transcript("keyquorum/v1/data-set-body")

@@ -19,16 +19,6 @@ from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest, Resources, Subject
 from keyquorum_core.job.options import JobOptions
 
-__all__ = [
-    "NOT_COVERED",
-    "NOT_COVERED_BY_V1",
-    "JobCode",
-    "code_digest",
-    "executables_digest",
-    "is_complete",
-    "package_name",
-]
-
 _MARK: Final = "c0de02"
 _WHEEL: Final = re.compile(r"([\w.]+)-[\w.+!-]+/[\w.+!-]+\.whl", re.ASCII)
 """The grantee spells these names. After a semicolon, pip would read a condition under which it skips the wheel."""

@@ -13,8 +13,6 @@ from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
 from keyquorum_core.encoding.members import JsonRecord, Sha256, Time, one_of, text
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["DATA_SET", "DELETION_TYPE", "JOB", "Deletion"]
-
 DELETION_TYPE: Final = "application/vnd.keyquorum.deletion.v1+json"
 DATA_SET: Final = "data-set"
 JOB: Final = "job"

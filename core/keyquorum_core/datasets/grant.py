@@ -32,22 +32,9 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.basics import CHANNEL
+from keyquorum_core.job.basics import CHANNEL, MAX_NODES
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.times import moment
-
-__all__ = [
-    "GRANT_TYPE",
-    "GRANT_TYPE_V2",
-    "OLDER_THAN_LEDGER",
-    "REQUEST_SKEW",
-    "Grant",
-    "code_digest",
-    "needs_grant",
-    "no_grant",
-    "require_usable",
-]
 
 OLDER_THAN_LEDGER: Final = "is older than this ledger, so its runs cannot be counted"
 """Clients recognise the refusal by these words, which custodians of release 0.4 use too."""

@@ -41,19 +41,6 @@ from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = [
-    "HEADER_TYPE",
-    "MAX_HEADER",
-    "PART_BYTES",
-    "REGIONS",
-    "DataSetHeader",
-    "Description",
-    "Sealed",
-    "make_header",
-    "seal_key",
-    "sign_header",
-]
-
 HEADER_TYPE: Final = "application/vnd.keyquorum.data-set.v1+json"
 MAX_HEADER: Final = 256 << 10
 PART_BYTES: Final = 32

@@ -14,8 +14,6 @@ from keyquorum_core.encoding.streams import Source, fill
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.bundle_names import check_name
 
-__all__ = ["MAX_FILES", "Entry", "encode_listing", "read_listing"]
-
 MAX_FILES: Final = 2_000_000
 _ENTRY: Final = struct.Struct(">Q?BB")
 

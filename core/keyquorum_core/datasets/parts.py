@@ -21,8 +21,6 @@ from keyquorum_core.errors import Reason, RefusedError
 if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
 
-__all__ = ["DataInput", "Parts", "SameKeys", "encode_parts", "inputs_digest", "job_inputs"]
-
 _PART: Final = struct.Struct(">BB32s")
 
 

@@ -26,8 +26,6 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 
-__all__ = ["GRANTED", "MAX_CODE", "PART_BYTES", "REQUEST_SECONDS", "GrantRequest", "Mailbox", "Terms", "code_binding"]
-
 REQUEST_TYPE: Final = "application/vnd.keyquorum.grant-request.v1+json"
 MAX_CODE: Final = 2 << 30
 PART_BYTES: Final = 1 << 20

@@ -33,22 +33,8 @@ from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.streams import Source, fill
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.options import MAX_DATA_SETS
+from keyquorum_core.job.basics import MAX_DATA_SETS
 from keyquorum_core.job.statements import OUTCOMES, ResultStatement
-
-__all__ = [
-    "HELD",
-    "Decision",
-    "HeldEnd",
-    "Lock",
-    "Reviewer",
-    "framed",
-    "is_held",
-    "make_lock",
-    "read_frame",
-    "read_start",
-    "write_start",
-]
 
 HELD: Final = "the result is held for review by the data's owner"
 """The ``reason`` in the statement of a job whose result is held."""

@@ -27,20 +27,6 @@ from keyquorum_core.operators.roster import Roster, open_signed_roster, operator
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 
-__all__ = [
-    "ENDORSEMENT_TYPE",
-    "MAX_KEY_FILE",
-    "MAX_SEEDS",
-    "SHORTEST_SECONDS",
-    "Endorsement",
-    "SealingKey",
-    "assemble",
-    "endorse",
-    "require_sealable",
-    "sealing_context",
-    "seed_keys",
-]
-
 ENDORSEMENT_TYPE: Final = "application/vnd.keyquorum.sealing-key-endorsement.v1+json"
 MAX_SEEDS: Final = 128
 """The most seeds of an epoch that data can be sealed to. Each adds 1.2 KB to a header; "5 of 9" has 126."""

@@ -28,42 +28,6 @@ from keyquorum_core.encoding.names import CLUSTER, CUSTODIAN_ID, JOB_ID, KEY_ID,
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "TRUE",
-    "Bool",
-    "Cluster",
-    "Count",
-    "CustodianId",
-    "JobId",
-    "JsonRecord",
-    "KeyId",
-    "Kind",
-    "Sha256",
-    "Time",
-    "binary",
-    "check_members",
-    "enum",
-    "hexes",
-    "inline",
-    "integer",
-    "named",
-    "nested",
-    "one_of",
-    "optional",
-    "read_given",
-    "read_members",
-    "records",
-    "sequence",
-    "string",
-    "table",
-    "take_members",
-    "text",
-    "texts",
-    "when_read",
-    "write_given",
-    "write_members",
-]
-
 _Record = TypeVar("_Record")
 _OMITTED: Final = object()
 

@@ -12,24 +12,6 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "CLUSTER",
-    "CUSTODIAN_ID",
-    "JOB_ID",
-    "KEY_ID",
-    "MAX_EPOCHS",
-    "MAX_INTEGER",
-    "PRINCIPAL",
-    "SHA256_HEX",
-    "check",
-    "describe",
-    "is_printable",
-    "normalise_name",
-    "normalise_text",
-    "read_aloud",
-    "within",
-]
-
 CLUSTER: Final = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,62}[a-z0-9])?", re.ASCII)
 CUSTODIAN_ID: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?", re.ASCII)
 KEY_ID: Final = re.compile(r"[a-z0-9](?:[a-z0-9._-]{0,62}[a-z0-9])?", re.ASCII)

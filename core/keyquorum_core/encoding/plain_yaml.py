@@ -17,8 +17,6 @@ from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.encoding.text_files import decode_text, lookalike_advice
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["load_all"]
-
 _MAX_DEPTH: Final = 64
 _TAG: Final = "tag:yaml.org,2002:"
 _LEADING_ZERO: Final = re.compile(r"[-+]?0_*[0-9][0-9_]*(?:\.[0-9]*)?")

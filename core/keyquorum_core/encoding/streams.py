@@ -11,8 +11,6 @@ from typing import Protocol
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["Sink", "Source", "fill", "write_all"]
-
 
 class Source(Protocol):
     """A blocking binary stream to read from. ``b""`` means the end. If it also has ``readinto``, that is used."""

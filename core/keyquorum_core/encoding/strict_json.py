@@ -17,8 +17,6 @@ from typing import Any, NoReturn
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Fields", "canonical", "compact", "is_canonical_base64", "kind_of", "loads", "require_few_values"]
-
 # The last quote is optional. Otherwise a string without an end is searched again from each quote in it, for hours.
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?', re.DOTALL)
 _HEX = re.compile(r"[0-9a-f]*")

@@ -12,8 +12,6 @@ from typing import Final
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["decode_text", "evident_encoding", "lookalike_advice", "parse_toml"]
-
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it starts with

@@ -9,8 +9,6 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Iterator
 
-__all__ = ["H", "H_each", "transcript", "u64be"]
-
 
 def u64be(value: int) -> bytes:
     """``value`` as 8 bytes, big-endian. Raises :class:`OverflowError` outside 0 … 2⁶⁴-1."""

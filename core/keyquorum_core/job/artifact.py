@@ -32,20 +32,6 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 from keyquorum_core.encoding.transcript import transcript
 
-__all__ = [
-    "HEADER_BYTES",
-    "KEY_BYTES",
-    "SEGMENT_BYTES",
-    "DecryptingReader",
-    "EncryptingWriter",
-    "Segments",
-    "binding",
-    "ciphertext_size",
-    "decrypt_stream",
-    "encrypt_stream",
-    "plaintext_size",
-]
-
 KEY_BYTES = 32
 SEGMENT_BYTES = 1 << 20  # of ciphertext, tag included
 _TAG_BYTES = 16

@@ -16,35 +16,6 @@ from keyquorum_core.encoding.members import Bool, Sha256, binary, check_members,
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "APART",
-    "APART_KINDS",
-    "ARCHITECTURES",
-    "FOLDER",
-    "IMAGE_CONFIG",
-    "MAX_DOCUMENT",
-    "MAX_FILES",
-    "MAX_SECRET",
-    "MAX_SOFTWARE",
-    "NO_DIGEST",
-    "PACKS",
-    "PRIVATE",
-    "SECRETS",
-    "SHARED",
-    "SHARED_KIND",
-    "SOFTWARE",
-    "ZSTD_SUFFIX",
-    "ImageConfig",
-    "Secret",
-    "SharedBundle",
-    "StoredPart",
-    "foreign_json",
-    "read_parts",
-    "read_secrets",
-    "write_parts",
-    "write_secrets",
-]
-
 PRIVATE: Final = ".keyquorum-manifest"
 """The private part of a manifest. No folder gives a hidden file to its bundle, and this name sorts early."""
 FOLDER: Final = "~keyquorum/"

@@ -8,19 +8,6 @@ from typing import Final
 
 from keyquorum_core.encoding.members import Kind, text, texts
 
-__all__ = [
-    "ANYWHERE",
-    "CHANNEL",
-    "DATA_PURPOSE",
-    "DESTINATION",
-    "EGRESS",
-    "KEY_PURPOSES",
-    "MAX_DATA_SETS",
-    "MAX_NODES",
-    "job_id",
-    "subject",
-]
-
 DATA_PURPOSE: Final = "data"
 KEY_PURPOSES: Final = frozenset({DATA_PURPOSE, "tokenize"})
 """Purposes for key requests only (:mod:`keyquorum_core.release.key_request`), so that a job cannot imitate one."""

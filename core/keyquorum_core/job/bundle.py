@@ -25,19 +25,6 @@ from keyquorum_core.job.bundle_names import NameSet, split_name
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = [
-    "BLOCK_BYTES",
-    "LARGEST_FILE",
-    "BundleFile",
-    "BundleLimits",
-    "FileDigest",
-    "bundle_size",
-    "digests",
-    "frames",
-    "read_bundle",
-    "write_bundle",
-]
-
 BLOCK_BYTES = 512
 _COPY_BYTES = 1 << 20
 LARGEST_FILE = 8**11 - 1  # eleven octal digits

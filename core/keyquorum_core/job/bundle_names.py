@@ -10,8 +10,6 @@ import unicodedata
 
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["MAX_NAME_BYTES", "NameSet", "check_name", "split_name"]
-
 MAX_NAME_BYTES = 255
 MAX_DEPTH = 32
 _NAME_FIELD = 100

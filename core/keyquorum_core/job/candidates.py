@@ -18,8 +18,6 @@ from keyquorum_core.encoding.names import CUSTODIAN_ID
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.quorum import MAX_CUSTODIANS
 
-__all__ = ["Candidate", "candidates_of", "job_key"]
-
 
 @dataclass(frozen=True, slots=True)
 class Candidate:

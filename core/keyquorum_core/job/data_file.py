@@ -30,19 +30,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import KEY_BYTES
 from keyquorum_core.job.basics import DATA_PURPOSE
 
-__all__ = [
-    "MAGIC",
-    "MOST_OTHERS",
-    "PREAMBLE_BYTES",
-    "PURPOSE",
-    "UNCONFIRMED_MAGIC",
-    "DataHeader",
-    "KeyName",
-    "Preamble",
-    "read_preamble",
-    "wrap_key",
-]
-
 MAGIC: Final = b"keyquorum-data-v1\n"
 UNCONFIRMED_MAGIC: Final = b"keyquorum-data-v2\n"
 PREAMBLE_BYTES: Final = 4096

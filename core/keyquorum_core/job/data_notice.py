@@ -25,21 +25,6 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import moment
 
-__all__ = [
-    "DEREGISTER",
-    "HEADER_PREFIX",
-    "LONGEST_POSTPONEMENT",
-    "MAX_FILES",
-    "POSTPONE",
-    "REGISTER",
-    "SLOTS_PREFIX",
-    "DataNotice",
-    "content_file",
-    "has_kind",
-    "recipient_file",
-    "slots_file",
-]
-
 REGISTER: Final = "register"
 DEREGISTER: Final = "deregister"
 POSTPONE: Final = "postpone"

@@ -8,8 +8,6 @@ from __future__ import annotations
 import hashlib
 from typing import Final, Protocol
 
-__all__ = ["BLAKE3", "FileHash"]
-
 BLAKE3: Final = "blake3:"
 
 

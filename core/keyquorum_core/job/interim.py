@@ -8,8 +8,6 @@ from typing import Final
 from keyquorum_core.encoding.names import SHA256_HEX, check
 from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
 
-__all__ = ["CHECKPOINT_KINDS", "MAX_PIECE", "checkpoint_binding", "open_piece", "seal_piece"]
-
 CHECKPOINT_KINDS: Final = ("ckpt-a", "ckpt-b")
 """Workers replace these two artifacts in turn, so that one is always complete."""
 MAX_PIECE: Final = 256 << 10

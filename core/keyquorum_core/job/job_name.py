@@ -17,8 +17,6 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import is_printable
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["MAX_NAME", "SEALED_SIZE", "check_name", "open_name", "seal_name"]
-
 MAX_NAME: Final = 200
 """Bytes of UTF-8."""
 _NONCE: Final = 12

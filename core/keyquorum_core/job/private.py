@@ -27,8 +27,6 @@ from keyquorum_core.job.manifest import (
     Subject,
 )
 
-__all__ = ["MAX_PRIVATE", "conceal", "find_private", "reveal"]
-
 MAX_PRIVATE: Final = 768 << 10
 _TEXT: Final = text(r"[^\x00]{0,4096}")  # the revealed manifest has the exact rules
 _LIMITS: Final = BundleLimits(max_files=MAX_SUBJECTS + 2, max_file_bytes=MAX_SOFTWARE, max_total_bytes=MAX_SOFTWARE)

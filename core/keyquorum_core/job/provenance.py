@@ -29,14 +29,6 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import SHA256_HEX, is_printable
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = [
-    "MAX_COLUMNS",
-    "MAX_PROVENANCE",
-    "PROVENANCE_TYPE",
-    "Provenance",
-    "ProvenanceStatement",
-]
-
 PROVENANCE_TYPE: Final = "application/vnd.keyquorum.provenance.v1+json"
 MAX_PROVENANCE: Final = 64
 """The maximum number of prepared files in a manifest."""

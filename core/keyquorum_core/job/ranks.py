@@ -17,23 +17,8 @@ from keyquorum_core.encoding.members import Bool, Count, JsonRecord, Sha256, bin
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
+from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
-from keyquorum_core.job.options import MAX_NODES
-
-__all__ = [
-    "AGREEMENT_CHECK",
-    "MAX_SEALED_NOTE",
-    "RANK_KINDS",
-    "Attempt",
-    "Card",
-    "Note",
-    "attempt_context",
-    "attempt_digest",
-    "attempt_key",
-    "kind_of",
-    "line_start",
-    "rank_checkpoint_binding",
-]
 
 MAX_SEALED_NOTE: Final = 4096
 AGREEMENT_CHECK: Final = "agreement"

@@ -21,18 +21,6 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.basics import ANYWHERE
-
-__all__ = [
-    "ANYWHERE",
-    "MAX_BUNDLE",
-    "MAX_SERVICE_LIFETIME",
-    "PACKAGES_MOUNT",
-    "SERVICE",
-    "Service",
-    "revocation_id",
-    "revocation_id_of",
-]
 
 MAX_SERVICE_LIFETIME: Final = 366 * 86400
 MAX_BUNDLE: Final = 2 << 20

@@ -34,22 +34,8 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import SHA256_HEX, is_printable, within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.candidates import Candidate
-from keyquorum_core.job.options import MAX_NODES
-
-__all__ = [
-    "ARTIFACT_KINDS",
-    "OPENING_TYPE",
-    "OPENING_TYPE_2",
-    "OUTCOMES",
-    "RESULT_TYPE",
-    "ArtifactDigest",
-    "Opening",
-    "ResultStatement",
-    "open_opening",
-    "open_result",
-    "sign_result",
-]
 
 OPENING_TYPE: Final = "application/vnd.keyquorum.opening.v1+json"
 OPENING_TYPE_2: Final = "application/vnd.keyquorum.opening.v2+json"

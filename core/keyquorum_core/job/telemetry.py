@@ -22,24 +22,6 @@ from keyquorum_core.encoding.names import MAX_INTEGER, is_printable, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import EncryptingWriter, binding, decrypt_stream
 
-__all__ = [
-    "MAX_BATCHES",
-    "MAX_CONTENT",
-    "MAX_RECORDS",
-    "MAX_STATEMENT",
-    "NO_BATCH",
-    "TELEMETRY_TYPE",
-    "Batch",
-    "Chain",
-    "Record",
-    "check_content",
-    "open_batch",
-    "open_records",
-    "seal_records",
-    "sign_batch",
-    "worker_digest",
-]
-
 TELEMETRY_TYPE: Final = "application/vnd.keyquorum.telemetry.v1+json"
 NO_BATCH: Final = hashlib.sha256(b"").hexdigest()
 """The ``previous_sha256`` of the first batch."""

@@ -19,23 +19,6 @@ from keyquorum_core.joining.request import DRILL_OWNER, PARTS
 from keyquorum_core.operators.bulletin import BULLETIN_TYPES, Bulletin, BulletinKind, peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_roster
 
-__all__ = [
-    "ADMITTED",
-    "CEREMONY",
-    "COORDINATORS_POLICY",
-    "CUSTODIANS_POLICY",
-    "MAX_DOCUMENT",
-    "MAX_PAYLOAD",
-    "MAX_STORED",
-    "MEMBERS",
-    "REFUSAL",
-    "ROSTER",
-    "Document",
-    "listed_owners",
-    "read_members",
-    "read_refusal",
-]
-
 MAX_DOCUMENT: Final = 4 << 20
 """The largest envelope that every release reads, in bytes."""
 _SIGNATURES: Final = MAX_SIGNERS * (5 << 10)

@@ -11,8 +11,6 @@ from keyquorum_core.encoding.names import CLUSTER
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Link", "pin_of"]
-
 _LINK: Final = re.compile(
     rf"keyquorum://((?:\[[0-9a-fA-F:]{{2,45}}\]|[A-Za-z0-9.-]{{1,253}}):([0-9]{{1,5}}))/({CLUSTER.pattern})/([a-z2-7]{{64}})"
 )

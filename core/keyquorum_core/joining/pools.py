@@ -13,8 +13,6 @@ from typing import Final
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.joining.request import JoinRequest
 
-__all__ = ["MAX_REPLICAS", "is_pool", "replica_names", "replicas_in"]
-
 MAX_REPLICAS: Final = 1024
 _REPLICA: Final = re.compile(r"worker ((.+)-(?:0|[1-9][0-9]*))", re.ASCII)
 

@@ -21,8 +21,6 @@ from keyquorum_core.joining.sponsor import Sponsor, sponsor_words
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["MAX_AHEAD", "Register", "peek_item"]
-
 MAX_AHEAD: Final = 3600
 """A bulletin counts only if it begins within this many seconds. Clocks differ."""
 

@@ -18,8 +18,6 @@ from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.enrolment import open_card
 from keyquorum_core.operators.roster_entries import RosterCustodian
 
-__all__ = ["DRILL_OWNER", "PARTS", "JoinRequest"]
-
 _TYPE: Final = "application/vnd.keyquorum.join-request.v1+json"
 _WHAT: Final = "request to join"
 _MAX_REQUEST: Final = 1 << 20

@@ -14,8 +14,6 @@ from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["Sponsor", "sponsor_words"]
-
 _FOUNDING_SECONDS: Final = 3600
 """A first roster may be this much older than the request of a founding member."""
 

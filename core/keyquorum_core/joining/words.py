@@ -12,8 +12,6 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["WORDS", "parse_words", "words_of"]
-
 _COUNT: Final = 16
 _LIST: Final = """
 acorn actor airport album almond anchor angel apple apron arrow artist atlas autumn avocado baby bacon badger balloon

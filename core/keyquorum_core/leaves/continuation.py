@@ -11,8 +11,6 @@ from keyquorum_core.leaves.types import Continuation
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogKeys, log_name, origin_digest
 
-__all__ = ["continue_from", "follow_continuation"]
-
 
 def continue_from(log: LogKeys, last: Checkpoint, now: int) -> Continuation:
     """The first leaf of a log that continues ``log`` after its last cosigned checkpoint. ``now`` is in unix seconds."""

@@ -33,33 +33,9 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import CUSTODIAN_ID
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.job.options import MAX_NODES
+from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.release import protocol
-
-__all__ = [
-    "LEAF_TYPES",
-    "MAX_LEAF",
-    "NOTHING",
-    "NO_POLICY",
-    "Alarm",
-    "Ceremony",
-    "Change",
-    "Continuation",
-    "Drill",
-    "JobDenied",
-    "JobSubmitted",
-    "LedgerLeaf",
-    "PolicyDecision",
-    "Result",
-    "ResultOfRanks",
-    "Revocation",
-    "RosterInUse",
-    "Run",
-    "Telemetry",
-    "custodian_seat",
-    "parse_leaf",
-]
 
 NOTHING: Final = hashlib.sha256(b"").hexdigest()
 """The SHA-256 of no bytes."""

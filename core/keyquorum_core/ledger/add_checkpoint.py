@@ -15,8 +15,6 @@ from keyquorum_core.ledger.checkpoints import Checkpoint, decode_hash, parse_dec
 from keyquorum_core.ledger.merkle import MAX_PROOF, MAX_SIZE, check_hash, verify_consistency
 from keyquorum_core.ledger.notes import MAX_NOTE
 
-__all__ = ["MAX_ADD_CHECKPOINT", "AddCheckpoint", "conflict", "require_extension"]
-
 _MAX_HEAD: Final = 4096
 MAX_ADD_CHECKPOINT: Final = _MAX_HEAD + MAX_NOTE
 

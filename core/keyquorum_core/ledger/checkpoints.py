@@ -15,8 +15,6 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, HASH_SIZE, MAX_SIZE
 from keyquorum_core.ledger.verifier_keys import check_key_name, decode_base64
 
-__all__ = ["MAX_TEXT", "Checkpoint", "decode_hash", "parse_decimal"]
-
 MAX_TEXT: Final = 512
 """The most bytes in a checkpoint's text. The longest one has 321: 255 of origin, 19 digits, 44 of root, 3 newlines."""
 _DECIMAL: Final = re.compile(r"0|[1-9][0-9]{0,18}", re.ASCII)

@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterator, Sequence
 from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_SIZE, check_hash, node_hash, perfect_root
 
-__all__ = ["CompactRange", "Visitor", "decompose", "fold"]
-
 Visitor = Callable[[int, int, bytes], None]
 """A function that is called with (level, index, hash) for every completed perfect subtree.
 

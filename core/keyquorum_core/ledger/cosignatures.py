@@ -28,18 +28,6 @@ from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey, chec
 from keyquorum_core.ledger.witness_keys import WitnessKeys
 from keyquorum_core.times import moment
 
-__all__ = [
-    "CLOCK_SKEW",
-    "Cosigner",
-    "Witnessed",
-    "cosignature_message",
-    "sign_ml_dsa_44",
-    "signing_keys",
-    "subtree_message",
-    "verify_signature",
-    "witnessed",
-]
-
 CLOCK_SKEW: Final = 60
 """How many seconds the time of a cosignature may be ahead of the reader's clock."""
 

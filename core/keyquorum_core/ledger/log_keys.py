@@ -20,17 +20,6 @@ from keyquorum_core.ledger.notes import Note, NoteSignature, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.times import moment
 
-__all__ = [
-    "LogKeys",
-    "LogSigner",
-    "SignedCheckpoint",
-    "bare",
-    "log_name",
-    "open_checkpoint",
-    "origin_digest",
-    "verify_log_lines",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class LogKeys:

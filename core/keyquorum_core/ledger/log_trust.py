@@ -24,8 +24,6 @@ from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import between, moment
 
-__all__ = ["DECISION_AGE", "LogTrust", "QuorumCheckpoint", "ReadersRoster"]
-
 DECISION_AGE: Final = 86400
 """How many seconds a decision about the history is valid, unless a custodian or auditor configures another age."""
 

@@ -15,21 +15,6 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = [
-    "EMPTY_ROOT",
-    "HASH_SIZE",
-    "MAX_PROOF",
-    "MAX_SIZE",
-    "check_hash",
-    "consistency_length",
-    "inclusion_length",
-    "leaf_hash",
-    "node_hash",
-    "perfect_root",
-    "verify_consistency",
-    "verify_inclusion",
-]
-
 HASH_SIZE: Final = 32
 MAX_SIZE: Final = 2**63 - 1
 """The most leaves in a tree. It is the largest signed 64-bit integer, and the limit of C2SP checkpoints."""

@@ -15,16 +15,6 @@ from typing import Final
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.verifier_keys import VerifierKey, check_key_name, decode_base64
 
-__all__ = [
-    "MAX_LINE",
-    "MAX_NOTE",
-    "MAX_SIGNATURES",
-    "Note",
-    "NoteSignature",
-    "parse_note",
-    "parse_signature_lines",
-]
-
 MAX_SIGNATURES: Final = 16
 MAX_LINE: Final = 8192
 """The most bytes in a line. The largest signature in use, ML-DSA-87, needs 6.2 kB."""

@@ -13,14 +13,6 @@ from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.ledger.compact import decompose, fold
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_SIZE
 
-__all__ = [
-    "NodeReader",
-    "consistency_proof",
-    "inclusion_proof",
-    "reader_of",
-    "tree_root",
-]
-
 NodeReader = Callable[[int, int], bytes]
 """A function that returns the 32-byte hash of the perfect subtree (level, index).
 

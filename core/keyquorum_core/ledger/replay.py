@@ -20,8 +20,6 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import TILE_WIDTH, EntryBundle, Tile, decode_bundle, decode_tile, tile_width
 
-__all__ = ["Replay", "check_growth", "edge_tiles", "plan"]
-
 
 def _aligned(size: int) -> int:
     """The leaf at which a replay after ``size`` leaves begins. Only whole bundles can be read."""

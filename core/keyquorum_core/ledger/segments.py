@@ -14,8 +14,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.compact import CompactRange, decompose
 from keyquorum_core.ledger.proofs import NodeReader
 
-__all__ = ["Segment", "cut_segment"]
-
 
 @dataclass(frozen=True, slots=True)
 class Segment:

@@ -15,8 +15,6 @@ from keyquorum_core.ledger import proofs
 from keyquorum_core.ledger.merkle import MAX_SIZE, node_hash
 from keyquorum_core.ledger.tiles import TILE_WIDTH, Tile, decode_tile, tile_width
 
-__all__ = ["TileReader", "TileTree"]
-
 TileReader = Callable[[Tile], bytes]
 """A function that returns the contents of a tile. Its errors reach the caller of the tree."""
 

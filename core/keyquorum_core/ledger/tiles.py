@@ -20,24 +20,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.merkle import HASH_SIZE, MAX_SIZE, check_hash, leaf_hash
 
-__all__ = [
-    "MAX_BUNDLE",
-    "MAX_ENTRY",
-    "MAX_LEVEL",
-    "TILE_WIDTH",
-    "EntryBundle",
-    "Tile",
-    "check_bundle",
-    "decode_bundle",
-    "decode_tile",
-    "encode_bundle",
-    "encode_tile",
-    "hash_tile",
-    "parse_path",
-    "tile_width",
-    "tiles_between",
-]
-
 TILE_WIDTH: Final = 256
 """The number of hashes in a full tile."""
 MAX_LEVEL: Final = 63

@@ -27,8 +27,6 @@ from keyquorum_core.ledger.verifier_keys import decode_base64
 if TYPE_CHECKING:
     from keyquorum_core.ledger.witness_policy import WitnessedCheckpoint, WitnessPolicy
 
-__all__ = ["MAX_EXTRA", "MAX_TLOG_PROOF", "TlogProof", "encode_proof"]
-
 _HEADER: Final = "c2sp.org/tlog-proof@v1"
 MAX_EXTRA: Final = 65_535
 """The most bytes of extra data. This is enough for any leaf."""

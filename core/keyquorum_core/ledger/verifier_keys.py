@@ -28,8 +28,6 @@ from keyquorum_core.crypto.signing import ed25519_public
 from keyquorum_core.encoding.strict_json import is_canonical_base64
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_NAME", "MAX_VKEY", "SignatureType", "VerifierKey", "check_key_name", "decode_base64", "key_id"]
-
 MAX_NAME: Final = 255
 """The most bytes of UTF-8 in a key name or origin. This is the limit of ``subtree/v1``."""
 MAX_VKEY: Final = 2400

@@ -10,8 +10,6 @@ from dataclasses import dataclass
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 
-__all__ = ["MAX_WITNESS_KEY", "WitnessKeys", "witness_name"]
-
 MAX_WITNESS_KEY = 4096
 """The most characters in the encoded keys of one witness, or of one log."""
 

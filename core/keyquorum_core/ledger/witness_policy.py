@@ -26,8 +26,6 @@ from keyquorum_core.ledger.notes import Note, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.times import between, moment
 
-__all__ = ["MAX_LOGS", "MAX_POLICY", "MAX_WITNESSES", "Group", "WitnessPolicy", "WitnessedCheckpoint", "witness_policy"]
-
 MAX_LOGS: Final = 64
 MAX_WITNESSES: Final = 64
 MAX_GROUPS: Final = 64

@@ -20,19 +20,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.quorum import Quorum
 
-__all__ = [
-    "HELD",
-    "IMPORTED",
-    "KIND",
-    "MAX_LISTED",
-    "ImportedEpoch",
-    "ImportedKey",
-    "OldEpochs",
-    "judge_list",
-    "old_epoch",
-    "old_key",
-]
-
 KIND: Final = "old-epochs"
 IMPORTED: Final = Topic("covered", KIND)
 """The mark of the change that has imported the epochs."""

@@ -15,8 +15,6 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["GrantRevocation"]
-
 _REVOCATION_TYPE: Final = "application/vnd.keyquorum.grant-revocation.v1+json"
 _RECEIPT_TYPE: Final = "application/vnd.keyquorum.grant-revocation-receipt.v1+json"
 _MAX_ENVELOPE: Final = 96 << 10

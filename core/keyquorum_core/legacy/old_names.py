@@ -16,8 +16,6 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
-__all__ = ["keep"]
-
 _MODULES: dict[str, str] = {}
 _NAMES: dict[str, Mapping[str, str]] = {}
 

@@ -28,18 +28,6 @@ from keyquorum_core.operators.bulletin import (
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 
-__all__ = [
-    "COVERED",
-    "KIND",
-    "MAX_REVOKED",
-    "OPERATORS_COVERED",
-    "RevocationList",
-    "judge_list",
-    "list_of",
-    "revoked",
-    "revoked_at",
-]
-
 KIND: Final = "old-revocations"
 COVERED: Final = Topic("covered", "old-revocations", parse=number)
 """The mark that means the time from which on the ledger has all complete revocations."""

@@ -18,17 +18,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_core.operators.roster import Roster
 
-__all__ = [
-    "NOTICE_RECEIPT_TYPE",
-    "NOTICE_TYPE",
-    "NoticeReceipt",
-    "lost_keepers",
-    "open_receipts",
-    "read_notice",
-    "sign_notice",
-    "sign_receipt",
-]
-
 NOTICE_TYPE: Final = "application/vnd.keyquorum.data-notice.v1+json"
 NOTICE_RECEIPT_TYPE: Final = "application/vnd.keyquorum.data-notice-receipt.v1+json"
 

@@ -8,8 +8,6 @@ from keyquorum_core.job.provenance import ProvenanceStatement
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.release.protocol import Window
 
-__all__ = ["open_provenance", "open_report", "sign_opening", "sign_provenance", "sign_report", "sign_window"]
-
 
 def sign_report(report: DrillReport, identity: Identity) -> bytes:
     return report.sign(identity)

@@ -35,22 +35,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads, require_few_value
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import between, moment
 
-__all__ = [
-    "BULLETIN_TYPE",
-    "BULLETIN_TYPES",
-    "CHANGE_TYPE",
-    "MAX_BULLETIN",
-    "MAX_BULLETIN_ENVELOPE",
-    "Bulletin",
-    "BulletinKind",
-    "check_cluster_id",
-    "check_successor",
-    "open_bulletin",
-    "peek_bulletin",
-    "sign_bulletin",
-    "verify_bulletin",
-]
-
 BULLETIN_TYPE: Final = "application/vnd.keyquorum.bulletin.v1+json"
 CHANGE_TYPE: Final = "application/vnd.keyquorum.change.v1+json"
 BULLETIN_TYPES: Final = (BULLETIN_TYPE, CHANGE_TYPE)

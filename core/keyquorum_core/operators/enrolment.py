@@ -15,8 +15,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster_entries import RosterCustodian, bad_roster
 
-__all__ = ["CARD_TYPE", "EnrolmentCard", "check_witness_name", "make_card", "open_card"]
-
 CARD_TYPE: Final = "application/vnd.keyquorum.enrolment-card.v1+json"
 
 

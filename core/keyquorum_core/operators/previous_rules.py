@@ -13,8 +13,6 @@ from typing import Final
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["GRACE_SECONDS", "PreviousRule", "previous_rules"]
-
 GRACE_SECONDS: Final = 7 * 86400
 
 

@@ -11,11 +11,10 @@ from __future__ import annotations
 from typing import Final
 
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.roster import Operator, Roster, open_signed_roster
+from keyquorum_core.operators.roster import Roster, open_signed_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_core.operators.succession import check_only_operators_change, own_signatures, read_successor
 from keyquorum_core.times import moment
-
-__all__ = ["WAITING_SECONDS", "differences", "open_recovery"]
 
 WAITING_SECONDS: Final = 7 * 86400
 """How long every custodian announces new operators before it signs for them."""

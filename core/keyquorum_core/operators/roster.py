@@ -52,7 +52,7 @@ from keyquorum_core.ledger.log_trust import LogTrust, ReadersRoster
 from keyquorum_core.ledger.notes import MAX_SIGNATURES
 from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.ledger.witness_keys import MAX_WITNESS_KEY
-from keyquorum_core.operators.enrolment import CARD_TYPE, EnrolmentCard, check_witness_name, make_card, open_card
+from keyquorum_core.operators.enrolment import check_witness_name
 from keyquorum_core.operators.roster_entries import (
     MAX_PEM,
     IndependentWitness,
@@ -64,34 +64,6 @@ from keyquorum_core.operators.roster_entries import (
 )
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.times import between, moment
-
-__all__ = [
-    "CARD_TYPE",
-    "MAX_COSIGNERS",
-    "MAX_ROSTER",
-    "MAX_WITNESSES",
-    "RELEASE",
-    "RELEASES",
-    "ROSTER_TYPE",
-    "ROSTER_TYPE_2",
-    "ROSTER_TYPE_3",
-    "EnrolmentCard",
-    "IndependentWitness",
-    "Operator",
-    "Roster",
-    "RosterCustodian",
-    "make_card",
-    "open_card",
-    "open_roster",
-    "open_signed_roster",
-    "operators_file",
-    "parse_operators",
-    "peek_previous",
-    "peek_roster",
-    "peek_roster_payload",
-    "require_in_date",
-    "sign_roster",
-]
 
 ROSTER_TYPE: Final = "application/vnd.keyquorum.roster.v1+json"
 ROSTER_TYPE_2: Final = "application/vnd.keyquorum.roster.v2+json"

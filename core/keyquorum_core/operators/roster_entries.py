@@ -19,18 +19,6 @@ from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.ledger.witness_keys import MAX_WITNESS_KEY, WitnessKeys
 from keyquorum_core.quorum import Custodian
 
-__all__ = [
-    "MAX_PEM",
-    "NO_ADDRESS",
-    "IndependentWitness",
-    "Operator",
-    "RosterCustodian",
-    "address_for",
-    "bad_roster",
-    "check_pem",
-    "check_url",
-]
-
 _MAX_HPKE: Final = 320 << 10
 MAX_PEM: Final = 16384
 NO_ADDRESS: Final = "none"

@@ -18,29 +18,8 @@ from dataclasses import dataclass
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type, set_apart
 from keyquorum_core.deciding import decisions, is_deciding
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.roster import (
-    MAX_ROSTER,
-    Roster,
-    RosterCustodian,
-    open_signed_roster,
-    peek_roster,
-    peek_roster_payload,
-)
-
-__all__ = [
-    "MAX_EARLIER",
-    "approved_by",
-    "check_only_operators_change",
-    "earlier_rosters",
-    "follow",
-    "only_adds",
-    "open_successor",
-    "own_signatures",
-    "read_successor",
-    "require_consent",
-    "rosters_before",
-    "signed_by",
-]
+from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_signed_roster, peek_roster, peek_roster_payload
+from keyquorum_core.operators.roster_entries import RosterCustodian
 
 MAX_EARLIER = 512
 """The maximum number of earlier rosters that are sent with an epoch's certificate."""

@@ -8,12 +8,10 @@ from typing import Final
 
 from cedarpy import pst
 
-from keyquorum_core.job.service import ANYWHERE
+from keyquorum_core.job.basics import ANYWHERE
 from keyquorum_core.policy.facts import Path, Request
 from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import paths_of, walk
-
-__all__ = ["CLASSIFICATION", "GENERAL", "known_classifications", "named_classifications", "next_step"]
 
 CLASSIFICATION: Final[Path] = ("resource", "classification")
 GENERAL: Final = (

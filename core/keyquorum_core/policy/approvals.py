@@ -12,8 +12,6 @@ from keyquorum_core.policy.explain import explain
 from keyquorum_core.policy.facts import Approvals, Request
 from keyquorum_core.policy.policies import Policy
 
-__all__ = ["FindApprovals", "lacking", "with_approvals"]
-
 FindApprovals: TypeAlias = Callable[[Collection[str]], tuple[frozenset[str], Iterable[Approvals]]]
 """Gets the people whom the policies name. Returns those who are not the asker under another name, and their approvals,
 in one group for each reason."""

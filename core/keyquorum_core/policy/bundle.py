@@ -21,8 +21,6 @@ from keyquorum_core.policy.facts import Seat
 from keyquorum_core.policy.lists import EXPORT_LIST, SANCTIONS_LIST, ControlledList
 from keyquorum_core.policy.policies import PolicySet, load_policies
 
-__all__ = ["EXPORT", "MAX_NAMED", "POLICY_KIND", "SANCTIONS", "PolicyBundle", "policy_kind"]
-
 POLICY_KIND: Final = "policy"
 _SEATS: Final = ("coordinator", "custodian")
 MAX_NAMED: Final = 64

@@ -24,8 +24,6 @@ from keyquorum_core.policy.facts import EVERY_CLASSIFICATION, MISSING, Entity, P
 from keyquorum_core.policy.policies import Policy, PolicySet, handle
 from keyquorum_core.policy.syntax import paths_of
 
-__all__ = ["Decision", "PolicyEngine"]
-
 _KEPT_SLICES: Final = 1024
 _KEPT_PRINCIPALS: Final = 1024
 

@@ -21,8 +21,6 @@ from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import Condition, paths_of
 from keyquorum_core.times import duration, moment
 
-__all__ = ["ConditionFound", "Explanation", "PolicyFound", "explain", "refusal", "spell", "why_denied"]
-
 _ANY = pst.ScopeAny()
 _SHOWN = 300
 

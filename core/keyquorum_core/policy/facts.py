@@ -21,28 +21,6 @@ from keyquorum_core.policy.schema import PRINCIPALS, RESOURCES
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import KeyRequest
 
-__all__ = [
-    "EVERY_CLASSIFICATION",
-    "MISSING",
-    "NEVER_INSPECTED",
-    "NO_APPROVALS",
-    "Approvals",
-    "Context",
-    "DataFacts",
-    "Entity",
-    "JobFacts",
-    "Path",
-    "QuorumFacts",
-    "Request",
-    "Seat",
-    "WorkerFacts",
-    "cluster_entity",
-    "custodian_entity",
-    "encode",
-    "key_entity",
-    "owner_entity",
-]
-
 Path = tuple[str, ...]
 """The place of a value in a request, for example ``("resource", "classification")``.
 

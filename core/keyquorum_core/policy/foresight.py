@@ -20,8 +20,6 @@ from keyquorum_core.policy.policies import PolicySet
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.policy.syntax import paths_of
 
-__all__ = ["OF_THE_DATA", "Foresight", "Known", "require_possible"]
-
 _ANY_WORKER: Final = WorkerFacts("", "", "", ())
 _KEPT: Final = 4096
 _NOW: Final = ("context", "now")

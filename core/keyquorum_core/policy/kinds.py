@@ -24,8 +24,6 @@ from cedarpy import pst
 from keyquorum_core.policy.facts import MISSING, Entity, Path, Request, encode
 from keyquorum_core.policy.syntax import Condition, children, path_of, paths_of
 
-__all__ = ["Readings"]
-
 _ENTITIES: Final = ("principal", "resource")
 _COMPARISONS: Final = frozenset({"eq", "not_eq", "less", "less_eq", "greater", "greater_eq"})
 _EQUALITIES: Final = frozenset({"eq", "not_eq"})

@@ -22,18 +22,6 @@ from keyquorum_core.encoding.names import normalise_name
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "EXPORT_LIST",
-    "LIST_KINDS",
-    "MAX_ENTRIES",
-    "NO_LISTING",
-    "SANCTIONS_LIST",
-    "ControlledList",
-    "ListEntry",
-    "warnings_of_unread",
-    "without_accents",
-]
-
 EXPORT_LIST: Final = "export-list"
 SANCTIONS_LIST: Final = "sanctions-list"
 LIST_KINDS: Final[Mapping[str, str]] = {"export": EXPORT_LIST, "sanctions": SANCTIONS_LIST}

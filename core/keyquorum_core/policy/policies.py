@@ -31,8 +31,6 @@ from keyquorum_core.policy.syntax import (
     walk,
 )
 
-__all__ = ["MAX_POLICIES", "MAX_TEXT", "Policy", "PolicySet", "handle", "load_policies"]
-
 MAX_TEXT: Final = 1 << 20
 """The most bytes in all files of a set together."""
 MAX_POLICIES: Final = 4096

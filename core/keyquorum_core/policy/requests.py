@@ -20,8 +20,6 @@ from keyquorum_core.policy.facts import (
 )
 from keyquorum_core.policy.lists import LIST_KINDS, NO_LISTING, ControlledList
 
-__all__ = ["Situation"]
-
 _KEPT_CONTEXTS: Final = 256
 
 

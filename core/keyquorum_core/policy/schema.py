@@ -13,14 +13,6 @@ from typing import Final
 
 import cedarpy
 
-__all__ = [
-    "ACTIONS",
-    "PRINCIPALS",
-    "RESOURCES",
-    "SCHEMA_TEXT",
-    "schema",
-]
-
 SCHEMA_TEXT: Final = files(__package__).joinpath("schema.cedarschema").read_text("utf-8")
 
 ACTIONS: Final = ("submit", "release", "open", "egress", "enrol", "rotate", "destroy")

@@ -32,8 +32,6 @@ from keyquorum_core.policy.lists import LIST_KINDS, ControlledList
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.times import moment
 
-__all__ = ["CLOCK_TOLERANCE", "Documents", "PolicySeat", "SteadyTime"]
-
 CLOCK_TOLERANCE: Final = 120
 """How many seconds a clock may step back, for example when it is corrected. The time then stops until it catches up."""
 

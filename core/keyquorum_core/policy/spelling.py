@@ -21,8 +21,6 @@ from keyquorum_core.policy.lists import MAX_ENTRIES, ControlledList, ListEntry, 
 from keyquorum_core.policy.policies import PolicySet
 from keyquorum_core.policy.syntax import children, path_of
 
-__all__ = ["Denied", "denied_by_list", "denied_by_policies", "ineffective", "normalise_list", "require_matchable"]
-
 _FORMS: Final[Mapping[str, tuple[re.Pattern[str], str]]] = {
     "owner": (PRINCIPAL, "an owner's name has only lower-case letters, digits and hyphens"),
     "region": (

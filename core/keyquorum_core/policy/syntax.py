@@ -15,19 +15,6 @@ from cedarpy import pst
 from keyquorum_core.policy.facts import Path
 from keyquorum_core.policy.schema import ACTIONS, PRINCIPALS
 
-__all__ = [
-    "Condition",
-    "actions_of",
-    "children",
-    "conditions_of",
-    "equalities",
-    "path_of",
-    "paths_of",
-    "principals_of",
-    "render",
-    "walk",
-]
-
 _INFIX: Final = {
     "eq": "==", "not_eq": "!=", "less": "<", "less_eq": "<=", "greater": ">", "greater_eq": ">=",
     "and": "&&", "or": "||", "add": "+", "sub": "-", "mul": "*", "in": "in",

@@ -24,8 +24,6 @@ from keyquorum_core.recovery.items import Item, SealedKey
 from keyquorum_core.recovery.request import Cover, Request
 from keyquorum_core.times import LAST_SECOND
 
-__all__ = ["Answer", "Head", "Seeds", "Share", "write_answer"]
-
 _MAX_RULES: Final = 255
 _REFUSED: Final = b"\xff"
 _MAX_REFUSAL: Final = 400

@@ -16,8 +16,6 @@ from keyquorum_core.recovery.answer import Answer, Share
 from keyquorum_core.recovery.items import Item, JobKey, NamedKey, SealedKey, SlotItem
 from keyquorum_core.recovery.request import Request
 
-__all__ = ["Keys"]
-
 
 class Keys:
     """The keys that some answers give. Methods raise ``NOT_FOUND`` for an item that the request lacks, ``NO_QUORUM``

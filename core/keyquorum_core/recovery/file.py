@@ -7,8 +7,6 @@ from typing import Final, Literal, TypeAlias
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_FILE", "MAX_ITEMS", "pack", "require_few", "unpack"]
-
 MAX_FILE: Final = 256 << 20
 MAX_ITEMS: Final = 50_000
 Role: TypeAlias = Literal["request", "answer"]

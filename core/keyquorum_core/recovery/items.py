@@ -20,8 +20,6 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import key_subject
 from keyquorum_core.release.slots import SLOT_BYTES, Scope
 
-__all__ = ["Item", "JobKey", "NamedKey", "SealedKey", "SlotItem", "decode_item", "encode_item"]
-
 
 @dataclass(frozen=True, slots=True)
 class NamedKey(JsonRecord):

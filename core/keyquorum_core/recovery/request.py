@@ -18,8 +18,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.recovery.file import pack, require_few, unpack
 from keyquorum_core.recovery.items import Item, decode_item, encode_item
 
-__all__ = ["REQUEST_TYPE", "Cover", "Request", "write_request"]
-
 REQUEST_TYPE: Final = "application/vnd.keyquorum.recovery-request.v1+json"
 _SPOKEN_DIGITS: Final = 32
 

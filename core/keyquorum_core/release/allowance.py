@@ -10,8 +10,6 @@ from collections import Counter, deque
 from collections.abc import Collection
 from typing import Final
 
-__all__ = ["HOUR", "Allowance", "reserve_of"]
-
 HOUR: Final = 3600
 
 

@@ -41,8 +41,6 @@ from keyquorum_core.release.protocol import (
     window_in_words,
 )
 
-__all__ = ["MAY_PASS", "PARTS_CHECK", "Answers", "by_custodian", "check_leaf", "check_shown", "in_words", "next_step"]
-
 PARTS_CHECK = "parts"
 """In the details of an error: a quorum has answered, but those who have a data set's other parts have not."""
 _MAX_VALUE = 300

@@ -18,19 +18,6 @@ from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.release.slots import SLOT_BYTES, Scope
 
-__all__ = [
-    "HEADER_BYTES",
-    "MAX_ASSOCIATED",
-    "MAX_PLAINTEXT",
-    "NONCE_BYTES",
-    "OVERHEAD",
-    "VERSION",
-    "Header",
-    "SlotKey",
-    "check_sizes",
-    "epoch_of",
-]
-
 VERSION: Final = 0xC1
 """The first byte. No text in UTF-8 contains it."""
 _SCOPE_BYTES: Final = 4

@@ -10,8 +10,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import duration
 
-__all__ = ["AHEAD", "EVIDENCE_SECONDS", "TOLERANCE", "about_clocks", "compared", "range_of_quorum", "wrong_clocks"]
-
 TOLERANCE: Final = 10
 """A coordinator keeps its own time while it is within so many seconds of a quorum\'s."""
 

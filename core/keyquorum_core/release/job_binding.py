@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from keyquorum_core.derivation import DerivedKey, context, key_check
 
-__all__ = ["JobBinding"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobBinding:

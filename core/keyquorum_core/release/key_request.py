@@ -44,25 +44,6 @@ from keyquorum_core.times import between, duration, moment
 if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
 
-__all__ = [
-    "KEY_PURPOSES",
-    "KEY_REQUEST_TYPE",
-    "KEY_REQUEST_TYPE_2",
-    "MAX_REQUEST_LIFETIME",
-    "KeyRequest",
-    "SignedRequest",
-    "delegate_sha256",
-    "job_request",
-    "key_subject",
-    "open_job_request",
-    "open_key_request",
-    "open_owned",
-    "open_request",
-    "parse_request",
-    "peek_request",
-    "sign_key_request",
-]
-
 KEY_REQUEST_TYPE: Final = "application/vnd.keyquorum.key-request.v1+json"
 KEY_REQUEST_TYPE_2: Final = "application/vnd.keyquorum.key-request.v2+json"
 """The type of a request with any member that release 0.2 does not know."""

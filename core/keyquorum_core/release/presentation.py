@@ -16,8 +16,6 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelop
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX, check
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["MAX_PRESENTATION", "PRESENTATION_TYPE", "check_presentation", "sign_presentation"]
-
 PRESENTATION_TYPE: Final = "application/vnd.keyquorum.presentation.v1+json"
 MAX_PRESENTATION: Final = 16 << 10
 """The largest envelope, in bytes. One with both signatures has about 5 KB."""

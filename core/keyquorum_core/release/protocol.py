@@ -38,42 +38,6 @@ from keyquorum_core.release.clocks import AHEAD, compared
 from keyquorum_core.release.slots import MAX_SLOTS
 from keyquorum_core.times import between, duration, moment
 
-__all__ = [
-    "LEAF_TYPE",
-    "MAX_IDENTITY_SIGNATURE",
-    "NOT_ACCEPTED",
-    "NO_LEASE",
-    "RECEIPT_SKEW",
-    "WINDOW_LIFETIME",
-    "WINDOW_SECONDS",
-    "WINDOW_TYPE",
-    "Answer",
-    "Leaf",
-    "LeaseTerms",
-    "Receipt",
-    "Share",
-    "Window",
-    "answer_message",
-    "challenge",
-    "decode_share",
-    "encode_share",
-    "make_nonce",
-    "make_window",
-    "open_share",
-    "open_window",
-    "receipt_digest",
-    "receipts_message",
-    "require_current",
-    "share_info",
-    "sign_answer",
-    "sign_receipts",
-    "verify_answer",
-    "verify_identity_signature",
-    "verify_receipt",
-    "window_in_words",
-    "window_of",
-]
-
 WINDOW_TYPE: Final = "application/vnd.keyquorum.window.v1+json"
 LEAF_TYPE: Final = "release.intent"
 NOT_ACCEPTED: Final = frozenset(

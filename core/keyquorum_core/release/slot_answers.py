@@ -21,8 +21,6 @@ from keyquorum_core.release.key_request import KeyRequest, SignedRequest
 from keyquorum_core.release.protocol import Answer, share_info
 from keyquorum_core.release.slots import decode_columns, digests
 
-__all__ = ["SlotAnswers"]
-
 
 class SlotAnswers(Answers):
     """Collects answers until they give the keys with the ``wanted`` headers. If none are wanted, the slots are new, and

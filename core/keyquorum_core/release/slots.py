@@ -19,19 +19,6 @@ from keyquorum_core.encoding.transcript import H, H_each, u64be
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import Quorum
 
-__all__ = [
-    "MAX_SLOTS",
-    "SLOT_BYTES",
-    "Scope",
-    "decode_columns",
-    "digests",
-    "encode_columns",
-    "most_slots",
-    "new_slots",
-    "require_room",
-    "split",
-]
-
 SLOT_BYTES: Final = 24
 MAX_SLOTS: Final = 1000
 """The most slots in one request."""

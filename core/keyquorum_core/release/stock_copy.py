@@ -19,17 +19,6 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.release.slots import MAX_SLOTS, SLOT_BYTES
 
-__all__ = [
-    "ENTRY",
-    "MAX_STOCK_COPY",
-    "STOCK_TYPE",
-    "StockCopy",
-    "open_stock",
-    "sign_stock",
-    "spare_digest",
-    "stock_digest",
-]
-
 STOCK_TYPE: Final = "application/vnd.keyquorum.stock.v1+json"
 MAX_STOCK_COPY: Final = 96 << 10
 """The bytes of an envelope."""

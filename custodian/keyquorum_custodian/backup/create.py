@@ -29,29 +29,15 @@ from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_custodian.backup.history import History
 from keyquorum_custodian.backup.records import record_backup
 from keyquorum_custodian.config import CONFIG_NAME, REQUESTS, CustodianConfig
+from keyquorum_custodian.decide.records import DESTROYED, EpochRow
 from keyquorum_custodian.keystore.database import blob, number
-from keyquorum_custodian.keystore.records import DESTROYED, EpochRow, plain
+from keyquorum_custodian.keystore.records import plain
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.trust.bulletins import bases_name
 from keyquorum_custodian.trust.holders import RESTORED
 from keyquorum_runtime.disk.files import read_bytes
-
-__all__ = [
-    "BASES",
-    "COLLATERAL",
-    "CONFIGURATION",
-    "NOT_BACKED_UP",
-    "OPERATORS",
-    "OWNER",
-    "POLICY_SIGNERS",
-    "REQUEST",
-    "Snapshot",
-    "epoch_records",
-    "write_backup",
-    "write_epoch",
-]
 
 CONFIGURATION: Final = "configuration"
 OPERATORS: Final = "operators"

@@ -15,8 +15,6 @@ from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.copies import FILE, LeafCopies
 from keyquorum_custodian.ledger.from_backup import keep_change, note_loss
 
-__all__ = ["History", "restore_history"]
-
 
 class History:
     """The changes that a custodian has read until now, and its copies of the first ``size`` leaves. Both are read in

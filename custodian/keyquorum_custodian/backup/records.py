@@ -11,26 +11,9 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.database import blob, number
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
-
-__all__ = [
-    "BackupRecord",
-    "backup_warnings",
-    "backups",
-    "containing",
-    "destroyed_epochs",
-    "forget_backups",
-    "has_replacement",
-    "keep_sequence",
-    "list_backup",
-    "newest_backup",
-    "record_backup",
-    "record_version",
-    "still_contained",
-    "unlisted",
-]
 
 _SEQUENCE: Final = "backup-sequence"
 _UNLISTED: Final = "backups-unlisted"

@@ -44,19 +44,18 @@ from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.times import duration, moment
 from keyquorum_custodian.backup.together import JointReturn, roster_of_loss
 from keyquorum_custodian.backup.unproven import RETURN, approved_without, ask_without, withdraw_question
+from keyquorum_custodian.decide.documents import Source
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.database import blob
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.restore_state import Mark, RestoreState, write_mark
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.from_backup import lost_before, note_loss
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.trust.approvals import Approvals
-from keyquorum_custodian.trust.bulletins import Bulletins, Source
+from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["Restoration"]
 
 _QUESTIONS: Final = 8  # open at a time, because there can be several coordinators
 _PROOF_SECONDS: Final = 60  # for a coordinator to bring the roster, ledger or document that a testimony names

@@ -31,7 +31,8 @@ from keyquorum_core.encoding.streams import Source
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS
-from keyquorum_core.operators.roster import EnrolmentCard
+from keyquorum_core.operators.enrolment import EnrolmentCard
+from keyquorum_core.times import moment
 from keyquorum_custodian import enrolment
 from keyquorum_custodian.backup.create import (
     BASES,
@@ -45,19 +46,17 @@ from keyquorum_custodian.backup.create import (
 from keyquorum_custodian.backup.history import restore_history
 from keyquorum_custodian.backup.records import BackupRecord, keep_sequence, list_backup
 from keyquorum_custodian.config import REQUESTS, CustodianConfig, parse_config
+from keyquorum_custodian.decide.documents import Operators
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.database import blob
-from keyquorum_custodian.keystore.records import DESTROYED, Accusation
+from keyquorum_custodian.keystore.records import Accusation
 from keyquorum_custodian.keystore.restore_state import RESTORE, Mark, write_mark
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.bulletins import bases_name
 from keyquorum_custodian.trust.holders import RequestIdentities
-from keyquorum_custodian.trust.owners import Operators
 from keyquorum_runtime.disk import atomic
-from keyquorum_runtime.timestamps import moment
-
-__all__ = ["Restored", "restore"]
 
 _PLACES: Final = ("roster", "operators", "owners", "bulletins", "rosters")
 _HEAD: Final = ("roster", "roster-file", "file")

@@ -17,16 +17,15 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import moment
 from keyquorum_custodian.backup.unproven import RETURN, withdraw_question
+from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED
 from keyquorum_custodian.decide.replacements import have_stopped, seeds_for
 from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.witness import Witness
-from keyquorum_custodian.trust.approvals import APPROVED, REJECTED, Approvals
-from keyquorum_runtime.timestamps import moment
-
-__all__ = ["JointReturn", "roster_of_loss"]
+from keyquorum_custodian.trust.approvals import Approvals
 
 _NAMED_EPOCHS: Final = 20
 _COSIGNING_SECONDS: Final = 60

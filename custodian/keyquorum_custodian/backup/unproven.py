@@ -12,11 +12,10 @@ from typing import Final
 
 from keyquorum_core.backup.testimony_checks import UnprovenError
 from keyquorum_core.encoding.transcript import H
+from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED
 from keyquorum_custodian.keystore.restore_state import Mark, write_mark
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.trust.approvals import APPROVED, REJECTED, Approvals
-
-__all__ = ["RETURN", "approved_without", "ask_without", "withdraw_question"]
+from keyquorum_custodian.trust.approvals import Approvals
 
 RETURN: Final = "return"
 """The kind of the request for approval."""

@@ -16,11 +16,9 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, MAX_BULLETIN_ENVELOPE
 from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.decide.ceremonies.approval import APPROVED
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.database import blob, number
-from keyquorum_custodian.keystore.records import DESTROYED
-from keyquorum_custodian.trust.approvals import APPROVED
-
-__all__ = ["OpenConsents"]
 
 _CONSENTS: Final = """
 SELECT ceremony_id, key_id, epoch, state, updated_at, signers, answer

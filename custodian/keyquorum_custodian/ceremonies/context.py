@@ -21,18 +21,16 @@ from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.canary import Canary
-from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.ceremonies.seat import Seat, Work
 from keyquorum_custodian.decide.permits import StepPermit
+from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.epochs import Epochs
-from keyquorum_custodian.keystore.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.offload import Work, on_the_spot
-
-__all__ = ["CeremonySeat", "another_request", "check_move", "check_senders", "wrong_state"]
+from keyquorum_custodian.offload import on_the_spot
 
 
 class _Statement(Protocol):

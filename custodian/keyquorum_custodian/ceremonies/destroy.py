@@ -30,11 +30,9 @@ from keyquorum_core.errors import KeyquorumError, StateError
 from keyquorum_core.legacy.epoch_lists import ImportedEpoch, old_epoch
 from keyquorum_custodian.ceremonies.context import CeremonySeat, wrong_state
 from keyquorum_custodian.decide.ceremonies.destroying import was_stopped
+from keyquorum_custodian.decide.records import DESTROYED, CeremonyRow
 from keyquorum_custodian.keys.epochs import load_epoch
-from keyquorum_custodian.keystore.records import DESTROYED, CeremonyRow
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["Destroying"]
 
 
 class Destroying:

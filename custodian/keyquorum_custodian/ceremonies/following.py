@@ -26,8 +26,6 @@ from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.offload import at_once
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Following"]
-
 
 class Following:
     """A listener for the ledger's changes; used from the keystore's thread.

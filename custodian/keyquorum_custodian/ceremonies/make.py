@@ -41,15 +41,12 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, compact, loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_custodian.canary import Falsify
 from keyquorum_custodian.ceremonies.context import CeremonySeat, check_move, check_senders, wrong_state
 from keyquorum_custodian.decide.ceremonies.making import stale
-from keyquorum_custodian.keys.epochs import hold
+from keyquorum_custodian.decide.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
+from keyquorum_custodian.keys.epochs import Falsify, hold
 from keyquorum_custodian.keys.seeds import load
-from keyquorum_custodian.keystore.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
 from keyquorum_custodian.trust.data_notices import require_no_slots
-
-__all__ = ["Making", "Shared"]
 
 _MAX_SHARED = 64 << 20
 

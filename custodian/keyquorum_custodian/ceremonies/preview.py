@@ -8,17 +8,14 @@ from dataclasses import replace
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.roster import RosterCustodian
-from keyquorum_core.times import duration
+from keyquorum_core.operators.roster_entries import RosterCustodian
+from keyquorum_core.times import duration, moment
 from keyquorum_custodian.backup.records import still_contained
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.decide.ceremonies.approval import follows_roster
+from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.decide.replacements import gets_seeds, renewals_for, renews_keys
-from keyquorum_custodian.keystore.records import ApprovalRow
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_runtime.timestamps import moment
-
-__all__ = ["as_of_now", "asked_by", "difference"]
 
 _MAX_OWNERS = 10_000
 

@@ -35,18 +35,9 @@ from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.decide.ceremonies.rebuilding import require_vouched
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, CeremonyRow, EpochRow
 from keyquorum_custodian.keys.epochs import hold
-from keyquorum_custodian.keystore.records import (
-    ACTIVE,
-    DESTROYED,
-    RETIRED,
-    Accusation,
-    CeremonyRow,
-    EpochRow,
-    plain,
-)
-
-__all__ = ["Rebuilding"]
+from keyquorum_custodian.keystore.records import Accusation, plain
 
 
 class Rebuilding:

@@ -29,13 +29,12 @@ from keyquorum_custodian.config import AUTOMATIC
 from keyquorum_custodian.decide.ceremonies.approval import follows_roster, needed_approval
 from keyquorum_custodian.decide.ceremonies.newcomers import newcomers
 from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
+from keyquorum_custodian.decide.ceremonies.seat import Work
 from keyquorum_custodian.decide.ceremonies.steps import check_plan_now, check_standing, permit_step
+from keyquorum_custodian.decide.records import CeremonyRow
 from keyquorum_custodian.decide.release.policy import Policies
-from keyquorum_custodian.keystore.records import CeremonyRow
-from keyquorum_custodian.offload import Work, at_once, on_the_spot
+from keyquorum_custodian.offload import at_once, on_the_spot
 from keyquorum_custodian.trust.approvals import Approvals
-
-__all__ = ["Ceremonies", "Proposed", "SealedPart", "Shared", "Steps"]
 
 P = ParamSpec("P")
 T = TypeVar("T")

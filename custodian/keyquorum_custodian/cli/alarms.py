@@ -12,8 +12,6 @@ from keyquorum_core.errors import printable
 from keyquorum_custodian.cli.options import Directory, Json, Offline, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
 
-__all__ = ["ledger_alarms", "ledger_clear"]
-
 
 def ledger_alarms(
     directory: Directory,

@@ -14,8 +14,6 @@ from keyquorum_custodian.cli.options import Directory, Json
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["approve", "confirm"]
-
 
 def approve(
     directory: Directory,

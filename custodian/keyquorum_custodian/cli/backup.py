@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from keyquorum_core.errors import MalformedError, Reason, printable
+from keyquorum_core.times import iso
 from keyquorum_custodian.cli.backup_find import about
 from keyquorum_custodian.cli.options import (
     Directory,
@@ -33,12 +34,9 @@ from keyquorum_custodian.cli.sealing import (
 )
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
-from keyquorum_runtime.timestamps import iso
 
 if TYPE_CHECKING:
     from keyquorum_core.backup.file import BackupStatement
-
-__all__ = ["backup", "keygen", "restore", "verify_backup"]
 
 
 _Operators = Annotated[

@@ -12,15 +12,13 @@ import typer
 
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.errors import Reason, RefusedError, printable
+from keyquorum_core.times import iso, span
 from keyquorum_custodian.cli.options import Json, RecipientKeyFile, RecipientPassphraseFile, recipient_passphrase
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
-from keyquorum_runtime.timestamps import iso, span
 
 if TYPE_CHECKING:
     from keyquorum_custodian.operator.backup_answers import Draft
-
-__all__ = ["answer"]
 
 
 def answer(

@@ -10,14 +10,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from keyquorum_core.errors import printable
+from keyquorum_core.times import iso
 from keyquorum_custodian.cli.options import Directory, Json
 from keyquorum_runtime.terminal.refusals import refusals
-from keyquorum_runtime.timestamps import iso
 
 if TYPE_CHECKING:
     from keyquorum_core.backup.file import BackupStatement
-
-__all__ = ["about", "backup_deleted", "find_backup"]
 
 
 def find_backup(

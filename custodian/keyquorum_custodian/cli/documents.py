@@ -15,8 +15,6 @@ from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, pas
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["documents", "forget_time", "install", "install_bulletin", "revoke"]
-
 _File = Annotated[Path, typer.Argument(help="A document that enough operators have signed.")]
 
 

@@ -22,8 +22,6 @@ from keyquorum_custodian.cli.sealing import (
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["init"]
-
 
 def init(
     directory: Directory,

@@ -19,8 +19,6 @@ from keyquorum_runtime.terminal.wrapping import echo
 if TYPE_CHECKING:
     from keyquorum_custodian.trust.delivery import Delivery
 
-__all__ = ["join", "review"]
-
 _ACCEPT = "automatic: use every document that enough operators signed. review: only after your `review`."
 
 

@@ -12,8 +12,6 @@ from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
 
-__all__ = ["card", "serve", "status"]
-
 
 def card(directory: Directory) -> None:
     """Print the enrolment card. The cluster's operators use it to add this custodian to the roster."""

@@ -13,18 +13,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Protocol
 import typer
 
 from keyquorum_core.errors import Reason, UnavailableError, printable
+from keyquorum_core.times import iso
 from keyquorum_custodian.cli.approvals import confirm
 from keyquorum_custodian.cli.options import Directory, Json, Offline, PassphraseFile
 from keyquorum_custodian.cli.sealing import ShareFiles, present_secret
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
-from keyquorum_runtime.timestamps import iso
 
 if TYPE_CHECKING:
     from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
     from keyquorum_protos.v1 import operator_recovery_pb2 as pb
-
-__all__ = ["accept", "announce", "cancel", "show", "sign"]
 
 
 _Roster = Annotated[

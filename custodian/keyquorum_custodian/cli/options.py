@@ -11,17 +11,6 @@ import typer
 
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = [
-    "Directory",
-    "Json",
-    "Offline",
-    "PassphraseFile",
-    "RecipientKeyFile",
-    "RecipientPassphraseFile",
-    "passphrase_from",
-    "recipient_passphrase",
-]
-
 Directory = Annotated[Path, typer.Option("--dir", help="The custodian's folder.")]
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object, for scripts.")]
 Offline = Annotated[bool, typer.Option(help="For a stopped custodian: unlock its keystore directly.")]

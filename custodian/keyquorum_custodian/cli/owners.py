@@ -13,8 +13,6 @@ from keyquorum_custodian.cli.options import Directory, Json
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["owner_add", "owner_list"]
-
 
 def owner_add(
     file: Annotated[Path, typer.Argument(help="The owner's public identity, NAME.pub.json.")],

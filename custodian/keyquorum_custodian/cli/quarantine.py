@@ -13,8 +13,6 @@ from keyquorum_core.errors import printable
 from keyquorum_custodian.cli.options import Directory, Json, Offline, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
 
-__all__ = ["quarantine_lift", "quarantine_list"]
-
 
 def quarantine_list(
     directory: Directory,

@@ -14,8 +14,6 @@ from keyquorum_custodian.cli.sealing import ShareFiles, present_secret
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["renew"]
-
 
 def renew(
     directory: Directory,
@@ -41,7 +39,7 @@ def renew(
     import asyncio
 
     from keyquorum_core.encoding.names import read_aloud
-    from keyquorum_core.operators.roster import open_card
+    from keyquorum_core.operators.enrolment import open_card
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.enrolment import CARD
     from keyquorum_custodian.keystore.store import open_keystore

@@ -22,23 +22,6 @@ if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.schemes import Secret, Wrapping
     from keyquorum_custodian.keystore.sealing.token import Token
 
-__all__ = [
-    "SCHEMES",
-    "Module",
-    "PinFile",
-    "Sealing",
-    "ShareDirectory",
-    "ShareFiles",
-    "Shares",
-    "TokenLabel",
-    "change_lock",
-    "choose_wrapping",
-    "lock",
-    "present_secret",
-    "say_void",
-    "unlock",
-]
-
 SCHEMES = ("passphrase", "slip39", "pkcs11", "pkcs11-seeds")
 
 Sealing = Annotated[

@@ -13,8 +13,6 @@ from typing import Final
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.disk.atomic import write_staged
 
-__all__ = ["Screen", "show_shares", "write_shares"]
-
 _ASKED: Final = 3
 _TRIES: Final = 3
 _COLUMNS: Final = 3

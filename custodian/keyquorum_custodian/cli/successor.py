@@ -26,8 +26,6 @@ from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.roster_reports import RosterReport
 from keyquorum_runtime.joining.successor import Successor
 
-__all__ = ["move_to"]
-
 _SETTLE_SECONDS: Final = 5
 """A request about missing changes ends by itself if they arrive."""
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_core.operators.enrolment import open_card
-from keyquorum_core.operators.roster import EnrolmentCard, make_card, peek_roster
+from keyquorum_core.operators.enrolment import EnrolmentCard, make_card, open_card
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, parse_config
 from keyquorum_custodian.enrolment import CARD
 from keyquorum_custodian.keystore.sealing.record import Scheme, TokenKey
@@ -24,8 +24,6 @@ from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.member import warn_of_address
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import with_member
-
-__all__ = ["move", "present_address", "set_members", "token_wrapping"]
 
 
 def token_wrapping(config: CustodianConfig, scheme: str, label: str, pin: str) -> TokenWrapping:

@@ -11,8 +11,6 @@ from keyquorum_core.collateral.bundle import SIGNER
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_custodian.decide.views import Views
 
-__all__ = ["appointment_in", "decided_appointment"]
-
 
 def appointment_in(views: Views) -> InForce | None:
     """The appointment that no log has replaced, whatever its version. Raises ``ROLLBACK`` if the logs disagree."""

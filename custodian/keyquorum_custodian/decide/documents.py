@@ -24,8 +24,6 @@ from keyquorum_core.operators.bulletin import Bulletin, BulletinKind, check_clus
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.times import between, moment
 
-__all__ = ["Accepted", "Operators", "Pin", "Source", "Versions"]
-
 T = TypeVar("T", covariant=True)
 
 

@@ -21,8 +21,6 @@ from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.decide.records import Held
 
-__all__ = ["Data", "EndorsementPermit", "ReleasePermit", "StepPermit"]
-
 
 @dataclass(frozen=True, slots=True)
 class Data:

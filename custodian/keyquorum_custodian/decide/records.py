@@ -18,21 +18,6 @@ from keyquorum_core.changes.epochs import epoch_topic
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_custodian.decide.views import View
 
-__all__ = [
-    "ACTIVE",
-    "DESTROYED",
-    "RETIRED",
-    "ApprovalRow",
-    "CeremonyRow",
-    "Epoch",
-    "EpochRow",
-    "Held",
-    "HeldEpochs",
-    "Restored",
-    "cannot_give",
-    "require_not_erased",
-]
-
 ACTIVE: Final = "active"
 RETIRED: Final = "retired"
 """A newer epoch of the key is active. Jobs that began with this one can still use it."""

@@ -11,8 +11,6 @@ from typing import Final
 
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["gets_seeds", "have_stopped", "renewals_for", "renews_keys", "seeds_for", "shared_sentence"]
-
 _RENEWS: Final = "! this one approval covers a new epoch of every key, with unchanged settings, for the custodians of"
 
 

@@ -14,8 +14,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["require_in_date", "require_installed"]
-
 
 def require_in_date(view: View, now: int) -> None:
     """Raises ``EXPIRED``."""

@@ -33,8 +33,6 @@ from keyquorum_core.operators.bulletin import BulletinKind
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.decide.documents import Accepted, Versions
 
-__all__ = ["Documents", "Log", "Sources", "View", "Views", "undecided"]
-
 T = TypeVar("T")
 _NO_DOCUMENTS: Final[Mapping[str, tuple[Versions, Accepted[Any] | None]]] = {}
 

@@ -19,8 +19,6 @@ from keyquorum_protos.v1 import firmware_drill_pb2 as firmware
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["DrillCalls"]
-
 
 class DrillCalls:
     """Injects and lifts faults. It logs each one, so that an operator who investigates a fault can see that it belongs

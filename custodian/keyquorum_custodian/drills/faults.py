@@ -23,15 +23,13 @@ from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.times import duration
 from keyquorum_custodian.backup.create import write_epoch
-from keyquorum_custodian.canary import Falsify, require_canary
-from keyquorum_custodian.keys.epochs import HeldEpoch, hold
-from keyquorum_custodian.keystore.records import ACTIVE, EpochRow
+from keyquorum_custodian.canary import require_canary
+from keyquorum_custodian.decide.records import ACTIVE, EpochRow
+from keyquorum_custodian.keys.epochs import Falsify, HeldEpoch, hold
 from keyquorum_custodian.ledger.store import Alarm, ScratchLedgerStore
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Witness
 from keyquorum_custodian.node import Node
 from keyquorum_runtime.waiting import set_within
-
-__all__ = ["MAX_SECONDS", "CanaryFaults", "Fault", "FaultKind", "faults_of"]
 
 MAX_SECONDS: Final = 600
 MAX_DELAY_MS: Final = 60_000

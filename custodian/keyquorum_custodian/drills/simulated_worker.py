@@ -27,12 +27,11 @@ from keyquorum_core.attestation.sev_snp.reference import SnpImage, SnpReferenceV
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.decide.release.leases import Lease
 from keyquorum_custodian.keystore.schema import migrate
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.release.leases import Lease, Leases
+from keyquorum_custodian.release.leases import Leases
 from keyquorum_custodian.release.quarantine import Quarantine
-
-__all__ = ["SimulatedWorker", "oldest_firmware"]
 
 _WITHOUT_SNP: Final = {Product.MILAN: {name: DEVELOPMENT_TCB[name] for name in Product.MILAN.layout}}
 

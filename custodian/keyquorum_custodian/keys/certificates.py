@@ -13,11 +13,11 @@ from typing import Final
 from keyquorum_core.ceremony.certified import read_certificate, verify_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.roster import Roster, RosterCustodian
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
+from keyquorum_custodian.decide.ceremonies.seat import Work
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.offload import Work, at_once, on_the_spot
-
-__all__ = ["Certificates"]
+from keyquorum_custodian.offload import at_once, on_the_spot
 
 _KEPT: Final = 64
 _KEPT_BYTES: Final = 16 << 20

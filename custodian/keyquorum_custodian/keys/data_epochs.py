@@ -18,8 +18,6 @@ from keyquorum_custodian.keys.verified import Facts
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.ledger.changes import Changes
 
-__all__ = ["DataEpochs"]
-
 _KEPT: Final = 256
 
 

@@ -25,16 +25,14 @@ from keyquorum_core.ceremony.checks import check_seeds
 from keyquorum_core.ceremony.make import EpochCertificate, Seed
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, EpochRow
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.verified import Facts, remember, remembered
 from keyquorum_custodian.keystore.database import number
-from keyquorum_custodian.keystore.records import ACTIVE, DESTROYED, RETIRED, EpochRow
 from keyquorum_custodian.keystore.store import Keystore
 
 if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeed
-
-__all__ = ["Epochs", "Falsify", "HeldEpoch", "hold", "load_epoch", "open_epochs"]
 
 CONTRIBUTION_LABEL: Final = b"keyquorum/v1/contribution"
 """The same label as in :mod:`keyquorum_core.derivation`; a test compares them."""

@@ -22,14 +22,12 @@ from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.protocol import NO_LEASE, LeaseTerms, encode_share, share_info
 from keyquorum_core.release.slots import encode_columns
+from keyquorum_custodian.decide.ceremonies.seat import Work
 from keyquorum_custodian.decide.permits import Data, EndorsementPermit, ReleasePermit, StepPermit
+from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keys.data_epochs import DataEpochs
 from keyquorum_custodian.keys.epochs import CONTRIBUTION_LABEL, Falsify, HeldEpoch
-from keyquorum_custodian.keystore.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.offload import Work
-
-__all__ = ["Computed", "TokenNeeded", "can_open", "for_step", "load", "public_keys", "sealed_share"]
 
 Computed = Mapping[bytes, Mapping[int, bytes]]
 """The module's results: for each context, the contributions by seed index. None in its place waits for the module."""

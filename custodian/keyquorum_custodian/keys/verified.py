@@ -18,8 +18,6 @@ from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["Facts", "remember", "remembered"]
-
 _TABLE: Final = "verified_epochs"
 
 

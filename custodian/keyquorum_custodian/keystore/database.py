@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.token import Token
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 
-__all__ = ["RECORD", "Group", "Vault", "blob", "connect", "number", "storage"]
-
 RECORD: Final = "kek"
 """The name of the sealing record in the table ``meta``."""
 

@@ -14,8 +14,6 @@ from keyquorum_custodian.keystore.database import RECORD, blob, connect, number,
 from keyquorum_custodian.keystore.sealing.attempts import Attempts
 from keyquorum_custodian.keystore.sealing.record import Scheme, scheme_of
 
-__all__ = ["ATTEMPTS", "TOKEN_KEYS", "TOKEN_SEEDS", "UNSCRUBBED", "SealedKeystore", "peek_scheme"]
-
 ATTEMPTS: Final = "unseal-attempts"
 TOKEN_SEEDS: Final = "token-seeds"  # noqa: S105 - a name in the table
 """The random name that marks keys in a token as seeds of this keystore."""

@@ -19,28 +19,12 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_custodian.decide.records import (
-    ACTIVE,
-    DESTROYED,
-    RETIRED,
     ApprovalRow,
     CeremonyRow,
     EpochRow,
     cannot_give,
 )
 from keyquorum_custodian.keystore.database import Vault, blob, number
-
-__all__ = [
-    "ACTIVE",
-    "DESTROYED",
-    "RETIRED",
-    "Accusation",
-    "ApprovalRow",
-    "CeremonyRow",
-    "EpochRow",
-    "SeedRecords",
-    "cannot_give",
-    "plain",
-]
 
 _PIECE: Final = 512  # seeds to read at a time, in about 2 ms
 

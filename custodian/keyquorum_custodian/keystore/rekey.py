@@ -26,8 +26,6 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import clear_leftovers, name_leftovers, named_leftovers
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["FOREIGN", "SEALED_TABLES", "SealedTable", "reseal"]
-
 
 @dataclass(frozen=True, slots=True)
 class SealedTable:

@@ -18,8 +18,6 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["RESTORE", "Mark", "RestoreState", "write_mark"]
-
 RESTORE: Final = "restore"
 """The kind of approval that a restore waits for."""
 _META: Final = "restored"

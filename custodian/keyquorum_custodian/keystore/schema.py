@@ -11,8 +11,6 @@ import sqlite3
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
-__all__ = ["VERSION", "migrate", "refuse_empty"]
-
 _V1 = """
 CREATE TABLE meta (
     name  TEXT PRIMARY KEY,

@@ -45,8 +45,6 @@ if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.token import Token
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 
-__all__ = ["Keystore", "ReleaseRecord", "open_keystore"]
-
 _SLOTS = re.compile(rb'"slots":([0-9]+)')
 _DELEGATE = re.compile(rb'"delegate_sha256":"([0-9a-f]+)"')
 _OWN_KEYS = ("ed25519", "ml-dsa-65", "hpke", "witness-ed25519", "witness-ml-dsa-44")

@@ -23,8 +23,6 @@ from keyquorum_runtime.system.logs import logger
 if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.token import Token
 
-__all__ = ["abandon", "clear_leftovers", "leftover_warnings", "name_leftovers", "named_leftovers"]
-
 _MAX: Final = 1 << 20
 _MAX_KEYS: Final = 1024
 

@@ -33,8 +33,6 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.from_backup import BACKUP_LOG, decided_in_backup, lost_before
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Changes"]
-
 _TOPIC: Final = """
 SELECT digest, means, leaf_index, content_sha256 FROM change_topics JOIN changes USING (log, leaf_index)
 WHERE log = ? AND tag = ? AND leaf_index < ? ORDER BY leaf_index DESC LIMIT 1

@@ -16,8 +16,6 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["FILE", "MAX_LEAVES", "LeafCopies"]
-
 FILE: Final = "ledger-copies.db"
 MAX_LEAVES: Final = 65_536
 _MAX_BYTES: Final = 64 << 20

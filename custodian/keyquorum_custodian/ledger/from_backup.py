@@ -13,8 +13,6 @@ from keyquorum_core.leaves.types import Change
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["BACKUP_LOG", "decided_in_backup", "keep_change", "lost_before", "note_loss"]
-
 BACKUP_LOG: Final = "backup"
 """The name of that log in the table ``changes``. Its leaves are numbered without gaps."""
 _DECIDED: Final = "backup-decided"

@@ -27,8 +27,6 @@ from keyquorum_custodian.ledger.rivals import Rivals
 from keyquorum_custodian.ledger.runs import Runs
 from keyquorum_custodian.ledger.witness import Tail, Witness
 
-__all__ = ["Reader"]
-
 _CHANGE: Final = Change.ending()
 _RUN_OR_CHANGE: Final = Run.ending(), _CHANGE
 _CERTIFICATE: Final = f'"kind":"{KEY}"'.encode()

@@ -16,8 +16,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 
-__all__ = ["Rivals", "require_no_decided_rival"]
-
 _PROBLEM: Final = "two rosters of one version were signed: the ledger has one, and this custodian installed the other"
 _NEXT_STEP: Final = 'Tell the operators; see "Two rosters of one version" in docs/guides/operator/rosters.md.'
 _DECIDED: Final = """

@@ -11,8 +11,6 @@ from keyquorum_custodian.decide.release.runs import Progress, RunRule
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["Runs"]
-
 
 class Runs(RunRule):
     """The runs in one log. Used from one thread."""

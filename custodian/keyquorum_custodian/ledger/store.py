@@ -13,8 +13,6 @@ from typing import Final
 from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["Alarm", "LedgerStore", "ScratchLedgerStore", "StoredCheckpoint"]
-
 _ALARM: Final = "number, kind, evidence, known, shown, raised_at, cleared_at, why"
 _MAX_WHY: Final = 400
 

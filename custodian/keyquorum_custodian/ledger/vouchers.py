@@ -25,8 +25,6 @@ from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.times import duration
 from keyquorum_custodian.ledger.store import LedgerStore
 
-__all__ = ["DECIDED", "Vouchers"]
-
 DECIDED: Final = ""
 """The name under which the decision time is stored with the voters' times."""
 _PARTS: Final = 100

@@ -17,13 +17,11 @@ from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.policy.seat import SteadyTime
+from keyquorum_core.times import moment
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.reader import Reader
-from keyquorum_runtime.timestamps import moment
-
-__all__ = ["WaitingPeriods"]
 
 _SINCE: Final = "waiting-since/"
 """In the table ``meta``, before a change's digest."""

@@ -39,8 +39,6 @@ from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore, StoredCheckpoint
 from keyquorum_custodian.ledger.vouchers import Vouchers
 
-__all__ = ["CheckpointUpdate", "CosignedNote", "Tail", "Witness"]
-
 FORK: Final = "fork"
 ROLLBACK: Final = "rollback"
 _REMEMBERED: Final = 256

@@ -17,8 +17,6 @@ from keyquorum_custodian.ceremonies.consents import OpenConsents
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.decide.records import EpochRow
 
-__all__ = ["OlderConsents", "OlderSeat"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OlderSeat(CeremonySeat):

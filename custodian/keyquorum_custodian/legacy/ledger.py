@@ -13,8 +13,6 @@ from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.transitions.continuation import NewLog
 
-__all__ = ["OlderLog", "OlderReader", "OlderVouchers"]
-
 
 class OlderReader(Reader):
     @staticmethod

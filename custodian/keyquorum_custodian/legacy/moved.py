@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["MODULES", "NAMES"]
-
 MODULES: Final = {
     "keyquorum_custodian.drill_faults": "keyquorum_custodian.drills.faults",
     "keyquorum_custodian.release.revoked_grants": "keyquorum_custodian.legacy.revoked_grants",
@@ -22,8 +20,21 @@ MODULES: Final = {
     "keyquorum_custodian.server.services": "keyquorum_custodian.server.calls.services",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "keyquorum_custodian.ceremonies.steps": {
+        "SealedPart": "keyquorum_core.ceremony.parts:SealedPart",
+        "Shared": "keyquorum_custodian.ceremonies.make:Shared",
+    },
     "keyquorum_custodian.drills.faults": {
         "spoilt": "keyquorum_custodian.drills.faults:_spoilt",
+    },
+    "keyquorum_custodian.keystore.records": {
+        "ACTIVE": "keyquorum_custodian.decide.records:ACTIVE",
+        "ApprovalRow": "keyquorum_custodian.decide.records:ApprovalRow",
+        "CeremonyRow": "keyquorum_custodian.decide.records:CeremonyRow",
+        "DESTROYED": "keyquorum_custodian.decide.records:DESTROYED",
+        "EpochRow": "keyquorum_custodian.decide.records:EpochRow",
+        "RETIRED": "keyquorum_custodian.decide.records:RETIRED",
+        "cannot_give": "keyquorum_custodian.decide.records:cannot_give",
     },
     "keyquorum_custodian.keystore.restore_state": {
         "Standing": "keyquorum_custodian.keystore.restore_state:RestoreState",
@@ -31,14 +42,34 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_custodian.keystore.sealing.token_seeds": {
         "INSTANCE_SIZE": "keyquorum_custodian.keystore.sealing.record:INSTANCE_SIZE",
     },
+    "keyquorum_custodian.offload": {
+        "Work": "keyquorum_custodian.decide.ceremonies.seat:Work",
+    },
+    "keyquorum_custodian.release.leases": {
+        "Lease": "keyquorum_custodian.decide.release.leases:Lease",
+    },
     "keyquorum_custodian.server.calls.drills": {
         "CanaryService": "keyquorum_custodian.server.calls.drills:DrillService",
         "FirmwareService": "keyquorum_custodian.server.calls.drills:DrillService",
     },
+    "keyquorum_custodian.server.calls.release_stream": {
+        "report": "keyquorum_runtime.system.logs:report",
+    },
     "keyquorum_custodian.server.sealed_node": {
         "Progress": "keyquorum_custodian.server.sealed_node:UnlockProgress",
     },
+    "keyquorum_custodian.trust.approvals": {
+        "APPROVED": "keyquorum_custodian.decide.ceremonies.approval:APPROVED",
+        "AUTOMATIC": "keyquorum_custodian.config:AUTOMATIC",
+        "REJECTED": "keyquorum_custodian.decide.ceremonies.approval:REJECTED",
+    },
+    "keyquorum_custodian.trust.bulletins": {
+        "Accepted": "keyquorum_custodian.decide.documents:Accepted",
+    },
     "keyquorum_custodian.trust.data_notices": {
         "Dependent": "keyquorum_custodian.trust.data_notices:RegisteredOwner",
+    },
+    "keyquorum_custodian.trust.owners": {
+        "Operators": "keyquorum_custodian.decide.documents:Operators",
     },
 }

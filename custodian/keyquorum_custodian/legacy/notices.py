@@ -15,11 +15,9 @@ from keyquorum_core.job.data_notice import (
     DataNotice,
 )
 from keyquorum_core.legacy.signed_notices import read_notice, sign_receipt
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.database import number
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.trust.data_notices import DataNotices
-
-__all__ = ["OlderNotices"]
 
 _MAX_FILES: Final = 100_000
 """Files of one owner under one key. They include files that are no longer registered, until the epoch is destroyed."""

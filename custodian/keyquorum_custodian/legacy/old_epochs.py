@@ -16,14 +16,11 @@ from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, MAX_LISTED, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.decide.records import Held
+from keyquorum_custodian.decide.records import DESTROYED, Held
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.database import number
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
-
-__all__ = ["OlderEpochs"]
 
 
 class OlderEpochs:

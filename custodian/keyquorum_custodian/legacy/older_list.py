@@ -18,8 +18,6 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins
 
-__all__ = ["OlderList"]
-
 _KNOWN: Final = "older-revocations-known"
 _RESTORED: Final = "restored-across-upgrade"
 

@@ -31,8 +31,6 @@ from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.data_notices import DataNotices
 
-__all__ = ["Protocol", "protocol_of"]
-
 
 class Protocol(NamedTuple):
     """The parts that differ. The defaults are today's."""

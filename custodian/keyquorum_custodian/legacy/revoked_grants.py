@@ -22,8 +22,6 @@ from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 
-__all__ = ["RevokedGrants"]
-
 _MAX_REVOKED: Final = 100_000  # for each owner
 _ADD: Final = "INSERT OR IGNORE INTO revoked_grants VALUES (?, ?, ?)"
 _FIND: Final = "SELECT stored_at FROM revoked_grants WHERE owner = ? AND grant_id = ?"

@@ -11,8 +11,6 @@ from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.release.revocations import Withdrawn
 
-__all__ = ["OlderRevoking", "Revoking"]
-
 
 @dataclass(frozen=True, slots=True)
 class Revoking:

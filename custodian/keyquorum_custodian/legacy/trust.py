@@ -12,8 +12,6 @@ from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.bulletins import Bulletins
 
-__all__ = ["OlderAddedOwners", "OlderBulletins", "OlderRestoration", "refuse_slots"]
-
 
 def refuse_slots(*_: object, with_data: bool) -> None:
     # Without the ledger's say, this custodian cannot know the oldest epoch that the owner allows.

@@ -5,8 +5,6 @@ from __future__ import annotations
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["roster_before", "served_before"]
-
 
 def roster_before(keystore: Keystore, roster: Roster) -> Roster | None:
     """The last roster without an oldest release that leads to ``roster``, if the keystore has it."""

@@ -28,8 +28,6 @@ from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
-__all__ = ["Checked", "check_folder", "load_roster"]
-
 
 @dataclass(frozen=True, slots=True)
 class Checked:

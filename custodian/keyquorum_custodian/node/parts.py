@@ -75,8 +75,6 @@ from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Parts"]
-
 
 class Parts:
     """Each step uses only the parts of the steps before it. ``started_at`` is in unix seconds."""

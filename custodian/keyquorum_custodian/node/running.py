@@ -8,9 +8,10 @@ from pathlib import Path
 
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.subjects import INEFFECTIVE_WARNING
+from keyquorum_core.times import duration, moment
 from keyquorum_custodian.backup.records import backup_warnings
 from keyquorum_custodian.config import CustodianConfig, load_config
-from keyquorum_custodian.keystore.records import DESTROYED
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import leftover_warnings
@@ -18,9 +19,6 @@ from keyquorum_custodian.node.parts import Parts
 from keyquorum_custodian.renewal import prepared
 from keyquorum_custodian.tls_files import make_offer, tls_warnings
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS
-from keyquorum_runtime.timestamps import duration, moment
-
-__all__ = ["Node", "assemble", "open_node"]
 
 _SOON = 14 * 86400
 

@@ -18,8 +18,6 @@ from keyquorum_core.recovery.request import Request
 from keyquorum_custodian.operator.backup_files import opened, verify
 from keyquorum_custodian.operator.backup_owners import BackupOwners, backup_owners
 
-__all__ = ["Draft", "draft_answer"]
-
 _Place = tuple[str, int]
 
 

@@ -26,26 +26,14 @@ from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bullet
 from keyquorum_core.operators.roster import open_roster
 from keyquorum_custodian.backup.create import write_backup
 from keyquorum_custodian.config import CustodianConfig, load_config
+from keyquorum_custodian.decide.documents import Operators
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.client import admin_channel
-from keyquorum_custodian.trust.owners import Operators
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1.restoration_pb2_grpc import BackupsStub
 from keyquorum_runtime.disk.atomic import StagedFile, publish, write_staged
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.errors import from_rpc_error
-
-__all__ = [
-    "RECIPIENT_PURPOSE",
-    "backup_running",
-    "backup_stopped",
-    "inspect",
-    "load_recipient",
-    "new_recipient",
-    "opened",
-    "read_public",
-    "verify",
-]
 
 RECIPIENT_PURPOSE: Final = "keyquorum/v1/backup-recipient"
 _MAX_PUBLIC: Final = 2 << 20

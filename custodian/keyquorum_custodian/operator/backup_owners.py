@@ -48,8 +48,6 @@ from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
 
-__all__ = ["BackupOwners", "backup_owners"]
-
 
 @contextlib.contextmanager
 def backup_owners(roster: Roster, custodian: str) -> Iterator[BackupOwners]:

@@ -12,6 +12,7 @@ import grpc.aio
 
 from keyquorum_core.ceremony.states import FINAL, REBUILDING, State
 from keyquorum_core.errors import KeyquorumError, UnavailableError
+from keyquorum_core.times import duration, iso
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, TLS_CERTIFICATE
 from keyquorum_custodian.operator.reach import reach_of, show_reach
@@ -22,25 +23,8 @@ from keyquorum_protos.v1 import renewal_pb2 as renewal
 from keyquorum_protos.v1 import renewal_pb2_grpc as renewal_rpc
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.timestamps import duration, iso
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.expiry import expired_peer, expiry_of
-
-__all__ = [
-    "accept_bulletin",
-    "admin_channel",
-    "admin_stub",
-    "decide",
-    "fetch_approvals",
-    "fetch_refused_owners",
-    "fetch_status",
-    "prepare_renewal",
-    "send_seal",
-    "send_secret",
-    "show_approval",
-    "show_bulletin",
-    "show_status",
-]
 
 
 @asynccontextmanager

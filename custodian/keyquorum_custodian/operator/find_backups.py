@@ -22,8 +22,6 @@ from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1.restoration_pb2_grpc import BackupsStub
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
-__all__ = ["Found", "Recorded", "fetch_record", "find_backups", "forget"]
-
 Epoch = tuple[str, int]
 
 

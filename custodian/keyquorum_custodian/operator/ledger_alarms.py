@@ -8,14 +8,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from keyquorum_core.times import iso
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore, open_keystore
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.operator.client import admin_stub
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from keyquorum_runtime.timestamps import iso
-
-__all__ = ["clear", "clear_offline", "fetch", "read_offline", "show"]
 
 _TIMEOUT = 5.0
 

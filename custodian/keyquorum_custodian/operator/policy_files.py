@@ -30,8 +30,6 @@ from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_custodian.trust.review import ACCEPTED
 from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["forget_time", "leave_document"]
-
 
 def leave_document(directory: Path, envelope: bytes) -> Bulletin:
     """Verify a bulletin, and save the file for the custodian's next start.

@@ -8,14 +8,12 @@ from pathlib import Path
 from typing import Any
 
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.times import iso
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import open_keystore
 from keyquorum_custodian.operator.client import admin_stub
 from keyquorum_custodian.release.quarantine import Quarantine
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from keyquorum_runtime.timestamps import iso
-
-__all__ = ["Entry", "fetch", "lift", "lift_offline", "read_offline", "show", "write_evidence"]
 
 _TIMEOUT = 10.0
 

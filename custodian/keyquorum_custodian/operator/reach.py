@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from keyquorum_core.times import span
 from keyquorum_protos.v1.custodian_pb2 import StatusResponse
-from keyquorum_runtime.timestamps import span
-
-__all__ = ["reach_of", "show_reach"]
 
 _SILENT_SECONDS: Final = 30  # coordinators call every 10 s
 

@@ -14,8 +14,6 @@ from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_custodian.node import Node
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["ends", "obstacle", "obstacle_for_workers", "waiting_roster_ends"]
-
 MAX_ENDS: Final = 256
 _NOTHING: Final = "nothing is released"
 _NO_WORKERS: Final = "workers get no keys"

@@ -23,15 +23,13 @@ from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, Known
 from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_core.times import LAST_SECOND
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.outlook.ends import waiting_roster_ends
 from keyquorum_custodian.outlook.stored import Stored, StoredService
 from keyquorum_custodian.outlook.workers import Candidate, Wanted, Workers
 from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
-from keyquorum_runtime.timestamps import LAST_SECOND
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
-
-__all__ = ["Judge", "Verdict", "refused"]
 
 _MAX_CANDIDATES: Final = 256
 _KEY_REQUEST_SECONDS: Final = 720

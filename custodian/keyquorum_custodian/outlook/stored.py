@@ -15,8 +15,6 @@ from keyquorum_custodian.decide.permits import Data
 from keyquorum_custodian.decide.release.data_sets import read_data
 from keyquorum_protos.v1 import outlook_pb2 as pb
 
-__all__ = ["Stored", "StoredService", "read_stored"]
-
 _FIXED_WEIGHT = 8 << 10  # bytes; an owner's identity and recipient key, and Python's objects
 
 

@@ -22,8 +22,6 @@ from keyquorum_custodian.outlook.stored import Stored
 from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_runtime.outlook.subjects import ANY_KEY, classification
 
-__all__ = ["Verdicts"]
-
 _MAX_WEIGHT: Final = 1 << 30
 _UNREADABLE_WEIGHT: Final = 1 << 10
 _UNUSED_SECONDS: Final = 3600

@@ -16,11 +16,9 @@ from keyquorum_core.attestation.roles import AGENT, WORKER, AcceptedImage
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.policy.facts import NEVER_INSPECTED, WorkerFacts
+from keyquorum_core.times import moment
 from keyquorum_custodian.decide.release.workers import keeps_inspection
 from keyquorum_custodian.node import Node
-from keyquorum_runtime.timestamps import moment
-
-__all__ = ["Candidate", "Wanted", "Workers"]
 
 _OF_THE_MACHINE: Final = frozenset({"region", "provider", "model", "inspected_by", "inspection_age_days"})
 _ACCEPT: Final = "Operators accept its image in the reference values, or the owner names an accepted one."

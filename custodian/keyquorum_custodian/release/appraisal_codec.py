@@ -13,8 +13,6 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_custodian.release.tpm_counters import decode_state, encode_state
 
-__all__ = ["decode", "encode"]
-
 _WHAT = "saved appraisal"
 _MAX_KEY = 1 << 20
 _MAX_ITEMS = 16

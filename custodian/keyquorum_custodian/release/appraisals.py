@@ -33,8 +33,6 @@ from keyquorum_custodian.trust.collateral import KeptCollateral
 if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
 
-__all__ = ["Appraisals"]
-
 _CAPACITY = 1024
 _STEP = 32  # appraisals to decrypt at a time, in about 2 ms
 

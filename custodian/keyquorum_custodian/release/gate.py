@@ -27,8 +27,6 @@ from keyquorum_custodian.ledger.witness import CheckpointUpdate, Witness
 from keyquorum_custodian.release.leases import Leases
 from keyquorum_custodian.release.windows import Windows
 
-__all__ = ["Gate", "ReleaseRequest"]
-
 
 @dataclass(frozen=True, slots=True)
 class ReleaseRequest:

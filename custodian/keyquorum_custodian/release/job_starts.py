@@ -12,8 +12,6 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.witness import Witness
 
-__all__ = ["JobStarts"]
-
 
 class JobStarts(StartRule):
     """Checks when jobs began, with the data of one custodian. Use it from the keystore's thread only."""

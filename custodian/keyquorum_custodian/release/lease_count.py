@@ -11,8 +11,6 @@ from collections import Counter
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["LeaseCount"]
-
 _LONGEST_STEP = 86400  # after a longer pause or a clock that went back, the leases are read again
 
 

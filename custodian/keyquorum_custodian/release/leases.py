@@ -23,8 +23,6 @@ from keyquorum_custodian.release.appraisal_codec import decode, encode
 from keyquorum_custodian.release.lease_count import LeaseCount
 from keyquorum_custodian.release.quarantine import Quarantine
 
-__all__ = ["Lease", "Leases"]
-
 _KEPT_SECONDS: Final = 86400
 _SWEEP_SECONDS: Final = 60
 _KEPT_LEASES: Final = 1024

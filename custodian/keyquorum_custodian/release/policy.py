@@ -19,8 +19,6 @@ from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.bulletins import Bulletins
 
-__all__ = ["POLICY_KINDS", "CustodianPolicy", "KeptTime"]
-
 POLICY_KINDS: Final = ("export-list", "policy", "sanctions-list")
 """The kinds of bulletin that the signers in ``policy_signers`` sign, not the cluster's operators."""
 _SAVE_SECONDS: Final = 60

@@ -18,8 +18,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["Quarantine", "QuarantineEntry", "worker_subject"]
-
 _COLUMNS: Final = "number, subjects, reason, message, job_id, evidence_sha256, raised_at, lifted_at, why"
 _MAX_TEXT: Final = 400
 

@@ -12,14 +12,14 @@ from typing import Final
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations, changes
+from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.documents import Accepted
 from keyquorum_custodian.decide.revocations import RevocationChecks
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.offload import Work, on_the_spot
+from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.release.leases import Leases
-from keyquorum_custodian.trust.bulletins import Accepted, Bulletins
-
-__all__ = ["Withdrawn"]
+from keyquorum_custodian.trust.bulletins import Bulletins
 
 _APPLIED: Final = "revocations-applied"
 """In the table ``meta``: the digest of the last document whose leases were all revoked."""

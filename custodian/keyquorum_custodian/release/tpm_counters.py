@@ -13,8 +13,6 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_custodian.keystore.store import Keystore
 
-__all__ = ["Tpms", "decode_state", "encode_state"]
-
 _WHAT = "saved TPM state"
 
 

@@ -17,8 +17,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.release.protocol import make_nonce, make_window, window_of
 
-__all__ = ["OpenWindow", "Windows"]
-
 
 @dataclass(frozen=True, slots=True)
 class OpenWindow:

@@ -17,8 +17,6 @@ from keyquorum_runtime.tls.expiry import DailyWarnings
 if TYPE_CHECKING:
     from keyquorum_custodian.server.sealed_node import SealedNode
 
-__all__ = ["watch_certificates"]
-
 _SECONDS = 60.0
 
 

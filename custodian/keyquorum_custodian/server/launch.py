@@ -25,8 +25,6 @@ from keyquorum_runtime.terminal.refusals import show_refusal
 if TYPE_CHECKING:
     from keyquorum_custodian.server.sealed_node import SealedNode
 
-__all__ = ["become"]
-
 _AGAIN = "again"  # sealed by its admin after the start; the ready line was printed before
 _MAX_PASSPHRASE = 4096  # bytes; every kernel can buffer this much in a pipe without a reader
 

@@ -16,26 +16,8 @@ from keyquorum_runtime.rpc.dispatch import one_queue
 from keyquorum_runtime.rpc.guard import ANY_ROLE, Guard
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
-from keyquorum_runtime.tls.certificates import TlsSource
 from keyquorum_runtime.tls.channels import Roots
-
-__all__ = [
-    "ADMIN",
-    "ADVICE",
-    "BACKUPS",
-    "CANARY",
-    "CEREMONIES",
-    "COLLATERAL",
-    "CUSTODIAN",
-    "DATA_NOTICES",
-    "FIRMWARE_DRILL",
-    "LEDGER_COPIES",
-    "OPERATOR_RECOVERY",
-    "RENEWALS",
-    "RESTORATION",
-    "Listener",
-    "listen",
-]
+from keyquorum_runtime.tls.pairs import TlsSource
 
 CUSTODIAN: Final = "keyquorum.v1.Custodian"
 CEREMONIES: Final = "keyquorum.v1.Ceremonies"

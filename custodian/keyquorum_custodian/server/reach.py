@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from keyquorum_custodian.server.sealed_node import SealedNode
     from keyquorum_custodian.server.tunnels import Dialer
 
-__all__ = ["Reach"]
-
 
 class Reach:
     def __init__(self, node: Node | SealedNode) -> None:

@@ -49,8 +49,6 @@ from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.system.loops import keep_running
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["SealedServer"]
-
 _EXPIRE_SECONDS = 1.0
 _Context = Any
 

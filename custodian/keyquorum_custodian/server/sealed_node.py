@@ -25,8 +25,6 @@ from keyquorum_custodian.tls_files import load_tls, tls_warnings
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
-__all__ = ["SealedNode", "UnlockProgress", "open_sealed"]
-
 
 @dataclass(frozen=True, slots=True)
 class UnlockProgress:

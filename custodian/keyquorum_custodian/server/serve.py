@@ -85,8 +85,6 @@ if TYPE_CHECKING:
 from keyquorum_custodian.server.calls.description import Description
 from keyquorum_protos.v1.custodian_pb2 import NewestBackup
 
-__all__ = ["CustodianServer", "serve"]
-
 _FLUSH_SECONDS = 1.0
 _PREPARE_SECONDS = 10.0
 _TEST_SECONDS = 5.0

@@ -29,12 +29,11 @@ from keyquorum_runtime.listeners.tunnel import (
 )
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger, report
-from keyquorum_runtime.tls.certificates import TlsSource, dns_name, name_of
+from keyquorum_runtime.tls.certificates import name_of
 from keyquorum_runtime.tls.connections import OWN_CONNECTION, connector
 from keyquorum_runtime.tls.dialing import name_proxy
+from keyquorum_runtime.tls.pairs import TlsSource, dns_name
 from keyquorum_runtime.waiting import end_tasks, set_within
-
-__all__ = ["Dialer"]
 
 _MAX_COORDINATORS: Final = 16  # at each address
 _MAX_IN_USE: Final = 8  # tunnels to each coordinator

@@ -26,8 +26,6 @@ from keyquorum_custodian.transitions.kept import Kept
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.trust.approvals import Approvals
 
-__all__ = ["NOT_READ", "REFUSED", "NewLog"]
-
 NOT_READ: Final = "the roster names a new ledger, which this custodian has not read yet"
 REFUSED: Final = "THE NEW LEDGER IS REFUSED"
 

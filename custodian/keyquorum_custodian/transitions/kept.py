@@ -40,8 +40,6 @@ from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 
-__all__ = ["Kept"]
-
 _LOST: Final = """
 SELECT leaf_index, digest FROM changes WHERE log = ? AND digest <> ''
 AND digest NOT IN (SELECT digest FROM changes WHERE log = ?) ORDER BY leaf_index

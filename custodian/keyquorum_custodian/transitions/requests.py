@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from keyquorum_core.encoding.transcript import H
+from keyquorum_custodian.decide.ceremonies.approval import APPROVED
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.trust.approvals import APPROVED, Approvals
-
-__all__ = ["Requests"]
+from keyquorum_custodian.trust.approvals import Approvals
 
 
 class Requests:

@@ -37,8 +37,6 @@ from keyquorum_runtime.joining.differences import changes as differences
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["Rosters", "finish_install", "has_signed_handover", "keep_handover"]
-
 _HANDOVER: Final = "handover"
 
 

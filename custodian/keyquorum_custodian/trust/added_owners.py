@@ -24,8 +24,6 @@ from keyquorum_custodian.trust.owners import Owners
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["AddedOwners", "read_added"]
-
 _WHAT: Final = "the record of added owners"
 _MAX_BYTES: Final = 16 << 20
 

@@ -13,11 +13,9 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.config import AUTOMATIC
 from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED, require_approved
+from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.decide.replacements import shared_sentence
-from keyquorum_custodian.keystore.records import ApprovalRow
 from keyquorum_custodian.keystore.store import Keystore
-
-__all__ = ["APPROVED", "AUTOMATIC", "REJECTED", "Approvals"]
 
 
 class Approvals:

@@ -15,8 +15,6 @@ from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.owners import Owners
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["ADDED", "AwaitedOwners"]
-
 ADDED: Final = "added owners"
 """The note with the requests whose keys were copied once. If such a file is gone, the admin has removed it."""
 _NAMES_SHOWN: Final = 5

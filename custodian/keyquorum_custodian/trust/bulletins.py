@@ -34,15 +34,14 @@ from keyquorum_core.operators.bulletin import (
     verify_bulletin,
 )
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.decide.ceremonies.seat import Work
 from keyquorum_custodian.decide.documents import Accepted, Operators, Pin, Source, Versions
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.offload import Work, at_once, on_the_spot
+from keyquorum_custodian.offload import at_once, on_the_spot
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
-
-__all__ = ["BULLETIN_KINDS", "Accepted", "Bulletins", "Source", "bases_name", "replace_file"]
 
 BULLETIN_KINDS: tuple[BulletinKind[object], ...] = (REFERENCE_VALUES, INVENTORY)
 T = TypeVar("T", covariant=True)

@@ -24,8 +24,6 @@ from keyquorum_custodian.decide.views import Views
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["KeptCollateral"]
-
 
 class KeptCollateral:
     """The bundle in the file ``path``. It stays in use after it expires, because it can only refuse workers.

@@ -29,21 +29,11 @@ from keyquorum_core.job.data_notice import (
 )
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import Revocations
+from keyquorum_core.times import utc
 from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.owners.team_members import TeamMembers
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_runtime.timestamps import utc
-
-__all__ = [
-    "DataNotices",
-    "RegisteredOwner",
-    "dependents",
-    "needing",
-    "release_in_words",
-    "require_no_slots",
-    "unregistered",
-]
 
 _ANY: Final = "SELECT 1 FROM data_notices WHERE key_id = ? AND owner = ? LIMIT 1"
 _SET: Final = (

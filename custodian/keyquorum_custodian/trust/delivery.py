@@ -32,8 +32,6 @@ from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger, report
 
-__all__ = ["Delivery", "follow_board"]
-
 _POLL_SECONDS: Final = 3.0
 _STEP_SECONDS: Final = 0.1
 _BULLETINS: Final = ("reference-values", "inventory", "revocations", "issuers", MEMBERS)

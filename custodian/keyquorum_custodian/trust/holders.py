@@ -14,8 +14,6 @@ from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
 
-__all__ = ["RESTORED", "RequestIdentities"]
-
 RESTORED: Final = ".restored"
 
 

@@ -12,8 +12,6 @@ from keyquorum_core.revocations import REVOCATIONS, ineffective_revocations
 from keyquorum_core.subjects import MAX_FOUND, MAX_TEXT
 from keyquorum_custodian.trust.bulletins import Bulletins
 
-__all__ = ["IneffectiveEntries"]
-
 _LISTS: Final = {"the export list": EXPORT, "the sanctions list": SANCTIONS}
 
 

@@ -14,8 +14,6 @@ from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["KeptIssuerKeys"]
-
 _MAX_FORGOTTEN: Final = 4096
 
 

@@ -30,8 +30,6 @@ from keyquorum_custodian.trust.review import ACCEPTED, BOARD, LEDGER, DocumentRe
 from keyquorum_runtime.disk.file_stamps import settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["LedgerDocuments"]
-
 _TRANSIENT: Final = frozenset({Reason.NOT_YET_VALID, Reason.STORAGE})
 
 

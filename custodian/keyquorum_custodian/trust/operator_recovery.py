@@ -23,12 +23,10 @@ from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.recovery import WAITING_SECONDS, differences, open_recovery
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster, sign_roster
 from keyquorum_core.policy.seat import SteadyTime
+from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_runtime.timestamps import moment
-
-__all__ = ["Announcement", "OperatorRecovery"]
 
 _TABLE: Final = "operator_recoveries"
 

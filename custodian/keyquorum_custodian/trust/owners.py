@@ -29,8 +29,6 @@ from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Operators", "Owners", "add_owner", "load_operators"]
-
 _MAX_OWNERS = 100_000
 
 

@@ -23,8 +23,6 @@ from keyquorum_runtime.joining.differences import REVOCABLE, differences, revoke
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["ACCEPTED", "BOARD", "LEDGER", "DocumentReview"]
-
 LEDGER: Final = "ledger"
 """The folder, among the bulletins, with the ledger's newest changes that this custodian has not accepted yet."""
 ACCEPTED: Final = "accepted"

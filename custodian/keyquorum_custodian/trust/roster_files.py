@@ -17,8 +17,6 @@ from keyquorum_custodian.config import load_config
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["NextRoster", "install", "read_next"]
-
 
 @dataclass(frozen=True, slots=True)
 class NextRoster:

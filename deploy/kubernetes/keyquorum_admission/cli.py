@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from keyquorum_admission.manifests import Verdict
     from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["app", "main"]
-
 app = typer.Typer(
     help="Kubernetes admission webhook. It refuses pods that must attest but would not run confidentially.",
     no_args_is_help=True,

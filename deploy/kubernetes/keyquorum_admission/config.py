@@ -15,8 +15,6 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 
-__all__ = ["DIGEST", "PINNED", "ListenConfig", "Settings", "WorkerSettings", "load_config", "parse_config", "read_file"]
-
 PINNED: Final = re.compile(r"[a-z0-9][A-Za-z0-9._:/-]{0,254}@(sha256:[0-9a-f]{64})", re.ASCII)
 """An image with a digest, which is the group."""
 DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}", re.ASCII)

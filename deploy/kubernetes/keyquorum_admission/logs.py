@@ -8,8 +8,6 @@ import sys
 import structlog
 from structlog.typing import FilteringBoundLogger
 
-__all__ = ["configure", "logger"]
-
 
 def configure(level: str = "info") -> None:
     """Sets up logging for this process. ``level`` is debug, info, warning or error."""

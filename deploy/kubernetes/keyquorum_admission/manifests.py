@@ -16,8 +16,6 @@ from keyquorum_admission.pods.workloads import WORKLOADS, workload
 from keyquorum_core.encoding.plain_yaml import load_all
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_MANIFEST", "Verdict", "judge_manifest", "read_manifests"]
-
 MAX_MANIFEST: Final = 4 << 20
 _MAX_DOCUMENTS: Final = 1000
 _FILE_MODES: Final = ("defaultMode", "mode")  # Kubernetes documents them as octal

@@ -24,8 +24,6 @@ from keyquorum_admission.pods.workloads import workload
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, printable
 
-__all__ = ["MAX_REVIEW", "AdmissionReview", "Answer", "Seat", "answer", "denial", "parse_review"]
-
 MAX_REVIEW: Final = 8 << 20
 """In bytes: enough for the new and the old object, each at most 3 MiB (the API server's limit)."""
 _MAX_DEPTH: Final = 64

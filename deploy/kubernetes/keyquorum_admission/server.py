@@ -22,8 +22,6 @@ from keyquorum_admission.metrics import Metrics
 from keyquorum_admission.service import admission_app
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 
-__all__ = ["Certificate", "serve"]
-
 _MAX_CONNECTIONS: Final = 256
 _IDLE_SECONDS: Final = 120
 """Go's clients close an idle connection after 90 seconds. If the webhook closed it first, a review could be lost."""

@@ -18,8 +18,6 @@ from keyquorum_admission.metrics import Metrics
 from keyquorum_admission.review import MAX_REVIEW, Answer, Seat, answer, denial
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError, failure
 
-__all__ = ["admission_app"]
-
 _BODY_SECONDS: Final = 10.0
 _METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _log = logger()

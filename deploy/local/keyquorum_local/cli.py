@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from keyquorum_local.demo import Demonstration
     from keyquorum_local.layout import Layout
 
-__all__ = ["register"]
-
 _DIRECTORY = Path("keyquorum-cluster")
 _SHOWN_VALUES = 2
 

@@ -24,8 +24,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_local.layout import Layout, Spawn, program
 
-__all__ = ["Cluster", "Process"]
-
 _READY_SECONDS = 300.0  # a worker runs test jobs first; a process that ends is noticed at once
 _STOP_SECONDS = 15.0
 

@@ -18,8 +18,6 @@ from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import Layout
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 
-__all__ = ["LOOK_SECONDS", "Supervisor", "ask", "error_from", "shut_down", "supervising"]
-
 LOOK_SECONDS: Final = 0.2
 _FOLDER: Final = "control"
 _SHUT_DOWN: Final = "shut-down"

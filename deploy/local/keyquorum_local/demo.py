@@ -16,8 +16,6 @@ from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import QUORUM, REGION, Layout, create
 
-__all__ = ["Demonstration", "example", "run"]
-
 KEY = "demo"
 _SHOWN_BYTES = 16
 

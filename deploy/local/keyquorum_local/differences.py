@@ -6,12 +6,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 
 from keyquorum_coordinator import config as coordinator
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_custodian import config as custodian
 from keyquorum_local.layout import Layout
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.memory import JoiningStore
-
-__all__ = ["Difference", "differences"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,9 @@ from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import RELEASE, Operator, Roster, open_card, peek_roster, sign_roster
+from keyquorum_core.operators.enrolment import open_card
+from keyquorum_core.operators.roster import RELEASE, Roster, peek_roster, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_custodian.trust.owners import add_owner
@@ -51,20 +53,6 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.listeners.ports import choose_port
 from keyquorum_runtime.tls.certificates import CertificateAuthority
 from keyquorum_runtime.tls.connections import TlsIdentity
-
-__all__ = [
-    "CUSTODIANS",
-    "QUORUM",
-    "Layout",
-    "Spawn",
-    "admit_owner",
-    "create",
-    "open_layout",
-    "open_or_create",
-    "policy_files",
-    "program",
-    "set_workers",
-]
 
 CUSTODIANS: tuple[tuple[str, str], ...] = (
     ("ch-1", "CH"),

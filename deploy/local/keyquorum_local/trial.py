@@ -23,12 +23,15 @@ from typing import Any
 
 from keyquorum.cluster.files.placing import place
 from keyquorum.cluster.progress import ProgressCallback, silent
+from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, locked_requirements, wheels_for
 from keyquorum.jobs.folders.bundling import EncryptedFolder
-from keyquorum.jobs.folders.folder import FolderFile, JobFolder, JobSettings, read_folder
+from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.folders.foreign import _require_plain, read_foreign_folder
+from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.services.folder import SERVICE_FILE, read_service
 from keyquorum_core.crypto.hpke import Suite
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError, printable
 from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE, read_secrets
@@ -38,9 +41,7 @@ from keyquorum_gpu_worker.agent.trial import try_service
 from keyquorum_gpu_worker.attempt.outputs import Outputs
 from keyquorum_gpu_worker.attempt.trial import try_job
 from keyquorum_gpu_worker.keys import JobKeys
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
-
-__all__ = ["job_trial", "service_trial"]
+from keyquorum_runtime.disk.files import read_bytes
 
 Show = Callable[[str], None]
 Bars = Callable[[], AbstractContextManager[ProgressCallback]]

@@ -15,8 +15,6 @@ from keyquorum_core.times import duration
 from keyquorum_runtime.extras import needs_extra
 from keyquorum_runtime.terminal.durations import duration_option
 
-__all__ = ["job_try", "service_try"]
-
 Data = Annotated[
     list[str] | None,
     typer.Option(metavar="NAME=PATH", help="A sample file or folder in place of a data set. Repeatable."),

@@ -18,8 +18,6 @@ import keyquorum_gpu_worker
 from keyquorum_gpu_worker.agent.folder import MEMORY
 from keyquorum_gpu_worker.jail import kernel, landlock, own_root, seccomp
 
-__all__ = ["INSIDE", "ConfinedCommand"]
-
 INSIDE: Final = "/keyquorum"
 """Where the command sees the folders ``code``, ``secrets`` and ``data``."""
 _NETWORK: Final = ("/etc/hosts", "/etc/resolv.conf")

@@ -27,8 +27,6 @@ from keyquorum_gpu_worker.streaming.mounting import mount_data_set
 from keyquorum_runtime.disk.data_sets import decrypt_body
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Contents", "open_bundle", "placements", "write_code", "write_files"]
-
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Contents:

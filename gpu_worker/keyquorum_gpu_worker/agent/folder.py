@@ -14,8 +14,6 @@ from keyquorum_gpu_worker.agent.settings import SOCKET
 from keyquorum_gpu_worker.jail import fuse, kernel
 from keyquorum_gpu_worker.jail.scratch import file_system_of, remove_tree
 
-__all__ = ["MEMORY", "Folder"]
-
 MEMORY: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE")
 _PRIVATE: Final = "/dev/shm"  # noqa: S108 - a new file system hides it
 

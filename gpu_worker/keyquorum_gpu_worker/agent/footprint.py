@@ -6,8 +6,6 @@ import ctypes
 import gc
 from contextlib import suppress
 
-__all__ = ["prepare", "return_memory"]
-
 _M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8  # mallopt(3)
 
 

@@ -17,8 +17,6 @@ from typing import Final
 
 from keyquorum_gpu_worker.agent.lookup import resource_path
 
-__all__ = ["SecretServer"]
-
 _REQUEST: Final = re.compile(rb"([A-Z]{1,16}) (/[!->@-~]*)(?:\?[!-~]*)? HTTP/1\.[01]\r\n")
 _HOST: Final = re.compile(rb"^host:[ \t]*([^\r\n]*)", re.IGNORECASE | re.MULTILINE)
 _LOOPBACK: Final = re.compile(rb"(localhost\.?|127(\.\d{1,3}){3}|\[::1\])(:\d{1,5})?[ \t]*", re.IGNORECASE)

@@ -23,8 +23,6 @@ from keyquorum_gpu_worker.agent.confinement import ConfinedCommand
 from keyquorum_gpu_worker.agent.folder import Folder
 from keyquorum_gpu_worker.jail import kernel
 
-__all__ = ["start_keeper"]
-
 _LOOK_SECONDS: Final = 1.0  # select() does not count the time of a suspension
 _DYING_SECONDS: Final = 10  # a killed process needs time to give back much memory
 _LAST_LINES_SECONDS: Final = 5

@@ -33,8 +33,6 @@ from keyquorum_runtime.rpc.claimed import hint, ignored, part, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["Leasing", "open_service"]
-
 _REPORT_SECONDS: Final = 3
 _LONGEST_PAUSE: Final = 300
 

@@ -13,8 +13,6 @@ from typing import Final
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_gpu_worker.agent.settings import FOLDER, SOCKET
 
-__all__ = ["ask", "read_secret", "resource_path"]
-
 _NAME: Final = re.compile(r"\w[\w.-]{0,63}((/\w[\w.-]{0,63}){2})?", re.ASCII)
 
 

@@ -15,8 +15,6 @@ from keyquorum_gpu_worker.environment.provider import ALWAYS
 from keyquorum_gpu_worker.environment.software import install
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, remove_tree
 
-__all__ = ["ServicePackages", "require_python"]
-
 
 def require_python(manifest: Manifest) -> None:
     """Raises :class:`RefusedError` (``UNSUPPORTED``) if the wheels are for another Python or processor."""

@@ -14,8 +14,6 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
-__all__ = ["CommandPort"]
-
 _TABLES: Final = ("/proc/net/tcp", "/proc/net/tcp6")
 _LISTENING: Final = "0A"
 _START_SECONDS: Final = 120.0

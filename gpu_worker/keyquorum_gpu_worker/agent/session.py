@@ -21,6 +21,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import PACKAGES_MOUNT
 from keyquorum_core.release.answers import in_words
+from keyquorum_core.times import moment
 from keyquorum_gpu_worker.agent.confinement import INSIDE, ConfinedCommand
 from keyquorum_gpu_worker.agent.contents import (
     Contents,
@@ -42,10 +43,7 @@ from keyquorum_gpu_worker.jail.specification import PATH, choose_user, device_gr
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, boottime, keep
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.timestamps import moment
 from keyquorum_runtime.waiting import end_tasks, set_within
-
-__all__ = ["AgentSession", "Exec", "command_of"]
 
 _FETCH_SECONDS: Final = 10
 """How long a revoked version goes on while the agent looks for a newer one."""

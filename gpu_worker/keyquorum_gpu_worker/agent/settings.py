@@ -18,8 +18,6 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["FILE", "FOLDER", "SOCKET", "Access", "Placement", "Settings", "parse_settings"]
-
 FILE: Final = "agent.toml"
 FOLDER: Final = Path("/run/keyquorum")
 SOCKET: Final = "agent.sock"

@@ -26,8 +26,6 @@ from keyquorum_gpu_worker.jail.specification import choose_user
 from keyquorum_gpu_worker.lease import boottime
 from keyquorum_gpu_worker.plaintext import FileWriter
 
-__all__ = ["try_service"]
-
 _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1  # netdevice(7)
 
 

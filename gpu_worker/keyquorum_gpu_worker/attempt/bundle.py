@@ -21,8 +21,6 @@ from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.transfer import download_through
 from keyquorum_runtime.caller.transfer import Waits
 
-__all__ = ["StoredBundle", "find_bundle", "revealed", "stored_apart"]
-
 T = TypeVar("T")
 _AT_ONCE: Final = 8 << 10  # to start a thread takes longer than to unpack so few bytes
 _REFERENCE: Final = BundleLimits(max_files=2, max_file_bytes=MAX_PRIVATE)

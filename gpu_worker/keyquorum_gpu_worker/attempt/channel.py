@@ -11,8 +11,6 @@ from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease
 
-__all__ = ["JobChannel"]
-
 
 class JobChannel:
     """Setting ``renew_now`` must start a renewal of the lease."""

@@ -20,8 +20,6 @@ from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.transfer import download_through, upload
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["Checkpoints"]
-
 _LOOK_SECONDS: Final = 1.1  # the coordinator orders checkpoints by whole seconds
 _SHORTEST_PAUSE: Final = 10.0
 _LONGEST_PAUSE: Final = 900.0

@@ -31,8 +31,6 @@ from keyquorum_runtime.caller.transfer import Waits
 from keyquorum_runtime.disk.data_sets import decrypt_body
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["JobData"]
-
 
 class JobData:
     """The data sets of one attempt. For a job without any, it changes nothing."""

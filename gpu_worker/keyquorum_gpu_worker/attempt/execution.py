@@ -37,8 +37,6 @@ from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed, Unpacking, room_for_files, seal_log, seal_output
 
-__all__ = ["Execution", "head_start_for"]
-
 _TERMINATED = frozenset({-signal.SIGTERM, 128 + signal.SIGTERM, -signal.SIGKILL})
 """Exit codes of a job that got SIGTERM, of its shell, and of one whose supervisor got it."""
 _OF_THIS_MACHINE = frozenset({Reason.STORAGE, Reason.SANDBOX})

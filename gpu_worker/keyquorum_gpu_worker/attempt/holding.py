@@ -23,8 +23,6 @@ from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.plaintext import Sealed
 
-__all__ = ["Holder"]
-
 _LOG_BYTES: Final = 256 << 10
 _HEADER_BYTES: Final = (3 << 20) + 4096  # what a result's bundle can have beyond the output limit
 _ZEROS: Final = bytes(1 << 20)

@@ -25,8 +25,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, to_verify
 from keyquorum_runtime.rpc.retry import insist
 
-__all__ = ["Interim"]
-
 _LOG_SECONDS: Final = 0.5
 _SLOWING: Final = 0.001  # seconds more after each piece, so that 30 days need less than 100,000 pieces
 

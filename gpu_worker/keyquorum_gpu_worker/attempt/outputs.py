@@ -25,8 +25,6 @@ from keyquorum_gpu_worker.jail.limits import setting
 from keyquorum_gpu_worker.jail.own_root import inside
 from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, MAX_ENTRIES, ScratchFolder
 
-__all__ = ["NOTES", "Outputs", "collect_outputs"]
-
 NOTES = "keyquorum-notes.txt"
 _NOTES_BYTES = 256 << 10
 _FREE_HEADER_BYTES = 3 << 20  # the coordinator's store allows a little more than the output limit

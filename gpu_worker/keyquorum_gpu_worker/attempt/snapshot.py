@@ -22,8 +22,6 @@ from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.bundle import BundleLimits, read_bundle, write_bundle
 from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, ScratchFolder, failure, remove_tree
 
-__all__ = ["MAX_ENTRIES", "ChangedError", "Listing", "Snapshots"]
-
 MAX_ENTRIES: Final = 4096
 _UNFINISHED: Final = ".tmp"
 _QUIET_SECONDS: Final = 0.25  # a program that is in the middle of a file writes to it again within this time

@@ -15,8 +15,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["TrainingSteps"]
-
 _STEP_FOLDER: Final = re.compile(r"(checkpoint|ckpt|(?:global_)?step|epoch|iter)[-_=]?([0-9]{1,18})")
 _TRAINER_STATE: Final = "trainer_state.json"  # Hugging Face's Trainer writes this file last
 _TRAINER_ARGUMENTS: Final = "training_args.bin"  # and this one before it gathers the optimiser's state

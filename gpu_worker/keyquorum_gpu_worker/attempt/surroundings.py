@@ -19,8 +19,6 @@ from keyquorum_gpu_worker.lease import boottime
 from keyquorum_gpu_worker.machine.gpus import Gpu
 from keyquorum_runtime.caller.transfer import Waits
 
-__all__ = ["JobInterruptedError", "JobLostError", "Surroundings"]
-
 
 class JobLostError(UnavailableError):
     """The job was cancelled or given to another worker."""

@@ -20,8 +20,6 @@ from keyquorum_gpu_worker.jail.specification import Setup, choose_user
 from keyquorum_gpu_worker.machine.gpus import find_gpus, take_gpus
 from keyquorum_gpu_worker.plaintext import unpack
 
-__all__ = ["copy_sample", "try_job"]
-
 
 def copy_sample(sample: Path, target: Path, user: int | None) -> None:
     """Put a file or folder where a decrypted data set would be. Raises :class:`UnavailableError` (``STORAGE``)."""

@@ -12,8 +12,6 @@ from keyquorum_gpu_worker import __version__
 from keyquorum_runtime.terminal.command_tree import build
 from keyquorum_runtime.terminal.commands import Command, CommandGroup, HelpSection, Program
 
-__all__ = ["PROGRAM", "app", "main"]
-
 # gRPC reads this when it is first imported. Otherwise its C core writes its own messages to standard error.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 

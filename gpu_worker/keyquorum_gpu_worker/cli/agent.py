@@ -13,9 +13,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.system.lifetime import loading, run_service
 from keyquorum_runtime.terminal.refusals import refusals, show_refusal
 
-__all__ = ["execute", "ready", "run"]
-
-
 Dir = Annotated[Path, typer.Option("--dir", help="The folder with worker.toml, and optionally agent.toml.")]
 Service = Annotated[str, typer.Option(help="The service: OWNER/NAME, or its id. Default: as in agent.toml.")]
 

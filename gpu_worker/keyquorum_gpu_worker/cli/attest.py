@@ -14,8 +14,6 @@ from keyquorum_runtime.terminal.refusals import refuse
 if TYPE_CHECKING:
     pass
 
-__all__ = ["attest"]
-
 Dir = Annotated[Path, typer.Option("--dir", help="The worker's folder, which contains worker.toml.", file_okay=False)]
 
 

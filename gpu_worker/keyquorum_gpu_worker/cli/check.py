@@ -12,8 +12,6 @@ import typer
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.terminal.refusals import refuse
 
-__all__ = ["check"]
-
 
 def check(
     directory: Annotated[

@@ -12,8 +12,6 @@ from collections.abc import AsyncIterator
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.listeners.ports import parse_address
 
-__all__ = ["answering_probes"]
-
 _ANSWER = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 _SECONDS = 2
 _MAX_CALLERS = 32  # callers must not use up the descriptors that a job needs

@@ -11,8 +11,6 @@ import typer
 
 from keyquorum_runtime.terminal.refusals import refusals
 
-__all__ = ["join", "renew_secret"]
-
 
 def join(
     directory: Annotated[Path, typer.Option("--dir", help="The worker's folder.", file_okay=False)],
@@ -78,8 +76,8 @@ def renew_secret(
     import time
 
     from keyquorum_core.errors import KeyquorumError
+    from keyquorum_core.times import utc
     from keyquorum_gpu_worker.enrolment import kubernetes_secret
-    from keyquorum_runtime.timestamps import utc
 
     failed = False
     for namespace in namespaces:

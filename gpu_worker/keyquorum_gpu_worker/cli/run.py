@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from keyquorum_gpu_worker.pool.parent import Pool
     from keyquorum_gpu_worker.worker import Worker
 
-__all__ = ["run"]
-
 _STOPPED = 75  # EX_TEMPFAIL: a scheduler may start the job again
 
 

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
     from keyquorum_gpu_worker.evidence.tss import Tss
 
-__all__ = ["activate", "configured_tpm", "create_ak", "enrol", "google_ak"]
-
 
 Dir = Annotated[Path, typer.Option("--dir", help="The worker's folder. Its worker.toml needs a tpm2 section.")]
 Ek = Annotated[str, typer.Option(help="Type of the TPM's endorsement key: rsa2048, ecc-p256 or ecc-p384.")]

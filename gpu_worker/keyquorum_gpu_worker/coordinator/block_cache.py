@@ -17,8 +17,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-__all__ = ["BlockCache"]
-
 _BLOCK: Final = re.compile(r"[0-9a-f]{64}\.block")
 _DATA_SET: Final = re.compile(r"([0-9a-f]{64})-([0-9a-f]{64}\.block)")  # an empty file that names the first block
 _KEEP_FREE: Final = 1 << 30

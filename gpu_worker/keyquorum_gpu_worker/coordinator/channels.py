@@ -31,8 +31,6 @@ from keyquorum_runtime.rpc.claimed import as_claimed, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within
 
-__all__ = ["ChannelEnd", "Program"]
-
 _MAX_CHANNELS: Final = 256
 _SPARES_PER_CALLER: Final = 4
 _MAX_SPARES: Final = 64

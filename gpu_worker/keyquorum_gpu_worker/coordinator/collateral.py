@@ -21,8 +21,6 @@ from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["DeliveredCollateral"]
-
 _EVERY: Final = 300.0
 _CALL_SECONDS: Final = 5.0
 

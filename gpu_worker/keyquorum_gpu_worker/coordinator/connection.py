@@ -20,11 +20,8 @@ from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.caller_tls import CallerTls
-from keyquorum_runtime.tls.certificates import dns_name
+from keyquorum_runtime.tls.pairs import dns_name
 from keyquorum_runtime.tls.tls_files import TlsFiles
-
-__all__ = ["PATIENCE_SECONDS", "QUEUE_SECONDS", "Link"]
-
 
 PATIENCE_SECONDS = 120.0
 """How long the coordinator may be unreachable during a job before the worker gives up the job."""

@@ -19,8 +19,6 @@ from keyquorum_gpu_worker.coordinator.transfer import patient
 from keyquorum_runtime.blocks.transfer import CONNECTIONS, Transfer
 from keyquorum_runtime.caller.transfer import Waits
 
-__all__ = ["cache_of", "read_body"]
-
 T = TypeVar("T")
 _cache_in = cache(BlockCache)
 

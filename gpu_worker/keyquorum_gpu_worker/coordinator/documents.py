@@ -23,8 +23,6 @@ from keyquorum_gpu_worker.legacy.protocol import protocol_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["JobDocuments", "open_documents", "rules_of"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobDocuments:

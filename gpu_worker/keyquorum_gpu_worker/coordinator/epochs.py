@@ -23,8 +23,6 @@ from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["EpochRules", "confirm", "rules_of"]
-
 
 @dataclass(frozen=True, slots=True)
 class EpochRules:

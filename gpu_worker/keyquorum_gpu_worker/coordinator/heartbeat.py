@@ -17,8 +17,6 @@ from keyquorum_runtime.rpc.retry import may_pass
 from keyquorum_runtime.tracing import Span
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["GATHER_SECONDS", "HEARTBEAT_SECONDS", "Heartbeat"]
-
 HEARTBEAT_SECONDS = 5.0
 GATHER_SECONDS = 0.25
 _LONGEST_PAUSE = 60

@@ -37,8 +37,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["Challenge", "gather", "make_evidence", "may_get_quorum", "obtain_key", "read_windows", "too_slow"]
-
 _RELEASE_SECONDS = 60.0
 _SUSPECT_SECONDS = 1.0  # how long a worker that has the key waits for an answer that may convict a liar
 _RANKS_SECONDS = 10.0  # the same for a rank's first release. The coordinator waits as long for a custodian

@@ -32,8 +32,6 @@ from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import MEMORY
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["RosterInUse"]
-
 _OFFER_SECONDS: Final = 600
 
 

@@ -28,8 +28,6 @@ from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["require_standing"]
-
 
 async def require_standing(link: Link, roster: Roster, manifest: Manifest, subject: bytes) -> None:
     """Raises :class:`UnavailableError` (``NO_QUORUM``) unless a quorum of ``roster`` states that the service is its

@@ -30,8 +30,6 @@ from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import ignored
 
-__all__ = ["TELEMETRY_SECONDS", "TelemetrySender"]
-
 TELEMETRY_SECONDS: Final = 30.0
 _USAGE_SECONDS: Final = 10.0
 _MAX_WAITING: Final = 256

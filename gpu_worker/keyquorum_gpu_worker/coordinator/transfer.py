@@ -24,8 +24,6 @@ from keyquorum_runtime.caller.transfer import Transfer, Waits
 from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import Backoff
 
-__all__ = ["CHUNK_BYTES", "ChunkSource", "download_through", "patient", "upload"]
-
 CHUNK_BYTES = 1 << 20
 _STALL_SECONDS = 600.0
 _QUEUED_CHUNKS = 4

@@ -22,16 +22,6 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import look_for_move, with_member
 from keyquorum_runtime.joining.successor import Successor, find_successor
 
-__all__ = [
-    "evidence_sections",
-    "hardware_of",
-    "installed_roster",
-    "join_cluster",
-    "move_to",
-    "simulate",
-    "write_folder",
-]
-
 _SECTIONS: Final = {
     "development": b'[development]\ndir = "platform"\n',
     "nitro": b"[nitro]\n",

@@ -16,11 +16,9 @@ from keyquorum_gpu_worker.config import load_config, load_roster, load_tls
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.tls.caller_tls import CallerTls
-from keyquorum_runtime.tls.certificates import dates_of, dns_name
+from keyquorum_runtime.tls.pairs import dates_of, dns_name
 from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import request
-
-__all__ = ["renew_secret"]
 
 
 async def renew_secret(account: Path, namespace: str, secret_name: str, config_map: str, now: int) -> int:

@@ -32,9 +32,7 @@ from keyquorum_runtime.joining.member import Member, check_same, make_request, o
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import follow_move
 from keyquorum_runtime.joining.successor import Successor, find_successor
-from keyquorum_runtime.tls.certificates import TlsIdentity, check_pair, dates_of
-
-__all__ = ["join_as_pool", "join_as_replica"]
+from keyquorum_runtime.tls.pairs import TlsIdentity, check_pair, dates_of
 
 _SECRET: Final = "secret"  # noqa: S105 - the name of a folder
 _NOTES: Final = ("request", "ticket", "link", "sponsor")

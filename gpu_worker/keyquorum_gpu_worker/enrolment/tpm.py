@@ -20,8 +20,6 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_gpu_worker.evidence.source import unavailable
 from keyquorum_gpu_worker.evidence.tss import Tss, read_nv
 
-__all__ = ["AKS", "EKS", "GOOGLE_AKS", "EndorsementKey", "activate", "candidate", "create_ak", "google_ak"]
-
 _MAX_CERTIFICATE = 8 << 10
 # Without noda, each loss of power counts as a wrong password, and a few of them lock the key. It has no password.
 _ATTRIBUTES = "fixedtpm|fixedparent|sensitivedataorigin|userwithauth|restricted|sign|noda"

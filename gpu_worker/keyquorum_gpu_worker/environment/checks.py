@@ -34,8 +34,6 @@ from keyquorum_gpu_worker.machine.gpus import Gpu
 from keyquorum_gpu_worker.network.private import Network
 from keyquorum_gpu_worker.network.settings import NetworkSettings
 
-__all__ = ["Check", "check_gpu", "check_installers", "check_jail", "check_network"]
-
 _NAMESPACES = (
     "Allow user namespaces: `worker.namespaces` in the chart, `namespaces` in admission.toml, RestrictNamespaces in "
     "systemd, security_opt in compose, or kernel.apparmor_restrict_unprivileged_userns"

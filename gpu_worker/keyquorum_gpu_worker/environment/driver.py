@@ -20,8 +20,6 @@ from keyquorum_core.encoding.plain_yaml import load_all
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["CDI_FOLDERS", "LIBRARIES", "PROGRAMS", "Driver", "find_driver", "parse_driver"]
-
 CDI_FOLDERS = (Path("/var/run/cdi"), Path("/etc/cdi"))
 LIBRARIES = "/usr/local/nvidia/lib64"
 PROGRAMS = "/usr/local/nvidia/bin"

@@ -14,8 +14,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 
-__all__ = ["Networks", "Note", "Relay", "is_permitted"]
-
 Networks = Sequence[IPv4Network | IPv6Network]
 Note = Callable[[str, Mapping[str, str | int]], None]
 

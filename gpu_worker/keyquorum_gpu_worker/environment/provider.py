@@ -30,8 +30,6 @@ from keyquorum_gpu_worker.network.settings import NetworkSettings
 from keyquorum_gpu_worker.plaintext import FileWriter, room_for_files
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["ALWAYS", "Environment", "Provider"]
-
 ALWAYS = frozenset(
     {"env", "packed", "sealed_key", "folder_of", "apart", "executables", "zstd", *MANIFEST_FORMATS}
     | {platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}

@@ -17,8 +17,6 @@ from keyquorum_gpu_worker.jail.runner import run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, measure
 from keyquorum_gpu_worker.jail.specification import Setup
 
-__all__ = ["install"]
-
 _MOST_FILES = 1_000_000
 _INSTALL_SECONDS = 3600
 _SLOWEST_BYTES_PER_SECOND = 10 << 20  # a large image gets more time

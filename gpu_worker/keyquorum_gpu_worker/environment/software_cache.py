@@ -19,8 +19,6 @@ from pathlib import Path
 from keyquorum_core.errors import UnavailableError
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 
-__all__ = ["KEPT_SECONDS", "Shelf"]
-
 KEPT_SECONDS = 15 * 60
 _MOST_KEPT = 8
 

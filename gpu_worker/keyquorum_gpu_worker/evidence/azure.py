@@ -29,8 +29,6 @@ from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
 from keyquorum_gpu_worker.evidence.tss import DEFAULT_TCTI, Tss, read_nv
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["SOURCES", "AzureSnp", "AzureTdx", "AzureVm"]
-
 _METADATA = "http://169.254.169.254"
 _REPORT_INDEX, _USER_DATA_INDEX, _AK_HANDLE = 0x01400001, 0x01400002, 0x81000003
 _MAX_TEXT = 128 << 10

@@ -13,8 +13,6 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.release.protocol import challenge
 from keyquorum_gpu_worker.evidence.source import Binding, EvidenceSource
 
-__all__ = ["Collection"]
-
 
 class Collection:
     """The evidence sources of one worker.

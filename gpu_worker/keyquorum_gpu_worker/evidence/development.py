@@ -12,8 +12,6 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 
-__all__ = ["DevelopmentPlatform"]
-
 _MEASUREMENT_BYTES = 48
 
 

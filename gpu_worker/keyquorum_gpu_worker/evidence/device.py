@@ -11,8 +11,6 @@ from pathlib import Path
 from keyquorum_core.errors import UnavailableError
 from keyquorum_gpu_worker.evidence.source import unavailable
 
-__all__ = ["Device", "Exchange", "Ioctl", "iowr", "kernel_ioctl"]
-
 Ioctl = Callable[[int, int, bytearray], None]
 """Takes a file descriptor, a request number and an argument that the kernel may change in place. Raises
 :class:`OSError`."""

@@ -17,8 +17,6 @@ from keyquorum_gpu_worker.evidence.source import unavailable
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.web.blocking import request
 
-__all__ = ["ask", "read_url", "run"]
-
 _SECONDS = 15.0
 _MAX_ANSWER = 256 << 10
 

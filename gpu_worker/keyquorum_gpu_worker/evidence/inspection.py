@@ -18,12 +18,12 @@ from keyquorum_core.attestation.azure.hcl import AZ_SNP, AZ_TDX
 from keyquorum_core.attestation.binding import gpu_digest
 from keyquorum_core.attestation.evidence import NVIDIA_GPU, SERVICE_TOKENS, EvidenceDocument, EvidenceItem, WindowNonce
 from keyquorum_core.attestation.evidence_type import load_type
+from keyquorum_core.attestation.formats.jwt import Token
 from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.attestation.nvidia.certificates import claimed_serial
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.nvidia.report import parse_report as parse_gpu_report
 from keyquorum_core.attestation.nvidia.sdk import write_list
-from keyquorum_core.attestation.services import Token
 from keyquorum_core.attestation.sev_snp.report import parse_report
 from keyquorum_core.attestation.tdx.endorsing import ppid_in
 from keyquorum_core.attestation.tdx.quote import parse_quote
@@ -33,8 +33,6 @@ from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_gpu_worker.evidence import Binding, Collection
 from keyquorum_gpu_worker.keys import JobKeys
-
-__all__ = ["SELF", "made_document", "parse_nonce", "shown", "write_files"]
 
 SELF = "self"
 """The custodian's name for our own nonce. No custodian has this name, so none accepts the evidence."""

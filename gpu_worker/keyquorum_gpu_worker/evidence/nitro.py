@@ -24,8 +24,6 @@ from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioc
 from keyquorum_gpu_worker.evidence.external import run
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 
-__all__ = ["SOURCES", "Nitro", "NitroTpm", "attestation_request"]
-
 _DEVICE = Path("/dev/nsm")
 _MAX_RESPONSE = 0x3000
 _MESSAGE = struct.Struct("<QQQQ")  # struct nsm_raw: address and length of request and response

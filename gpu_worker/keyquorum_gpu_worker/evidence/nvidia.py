@@ -27,8 +27,6 @@ from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_gpu_worker.evidence.nvswitch import NSCQ, read_switches
 from keyquorum_gpu_worker.evidence.source import Binding, read_folder, unavailable
 
-__all__ = ["SOURCES", "NvidiaGpus"]
-
 _SUFFIXES = frozenset({".xml", ".swidtag", ".der", ".ocsp"})
 _ENVIRONMENTS = {0: "unavailable", 1: "simulation", 2: "production"}
 _MULTI_GPU = {0: "none", 1: "protected-pcie", 2: "nvlink-encryption"}

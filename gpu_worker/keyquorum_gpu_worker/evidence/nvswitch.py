@@ -10,8 +10,6 @@ from typing import Any
 
 from keyquorum_gpu_worker.evidence.source import unavailable
 
-__all__ = ["NSCQ", "read_switches"]
-
 NSCQ = "libnvidia-nscq.so.2"
 
 _MOUNT_DEVICES = 1

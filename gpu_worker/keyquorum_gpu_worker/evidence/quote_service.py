@@ -15,8 +15,6 @@ from contextlib import closing
 from keyquorum_core.errors import UnavailableError
 from keyquorum_gpu_worker.evidence.source import unavailable
 
-__all__ = ["Connect", "QuotingService"]
-
 Connect = Callable[[], socket.socket]
 
 _HOST = 2  # VMADDR_CID_HOST

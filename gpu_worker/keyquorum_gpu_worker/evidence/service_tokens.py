@@ -17,16 +17,15 @@ from keyquorum_core.attestation.azure.evidence import AzureEvidence
 from keyquorum_core.attestation.binding import report_transcript
 from keyquorum_core.attestation.evidence import SERVICE_TOKENS, EvidenceItem
 from keyquorum_core.attestation.formats import base64url
+from keyquorum_core.attestation.formats.jwt import MAX_TOKEN, Token
 from keyquorum_core.attestation.formats.reference_members import bad, one_of
 from keyquorum_core.attestation.naming import hardware_item
-from keyquorum_core.attestation.services import MAX_SERVICES, MAX_TOKEN, TYPES, Token
+from keyquorum_core.attestation.services import MAX_SERVICES, TYPES
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.evidence.external import ask, read_url, run
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["ServiceTokens"]
 
 _WHAT = "[service-tokens] of worker.toml"
 

@@ -23,8 +23,6 @@ from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioc
 from keyquorum_gpu_worker.evidence.source import Binding, read_folder, unavailable
 from keyquorum_gpu_worker.evidence.tsm import TsmReport, TsmReports
 
-__all__ = ["SOURCES", "SevSnp", "SnpDevice", "certificate_table", "endorsements_for"]
-
 _MAX_CERTIFICATE = 64 << 10
 _MAX_ENDORSEMENTS = 16
 _SUFFIXES = frozenset({".der", ".pem", ".crt", ".cer", ".crl"})

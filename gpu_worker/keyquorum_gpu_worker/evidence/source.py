@@ -10,8 +10,6 @@ from keyquorum_core.attestation.binding import gpu_nonce, report_data
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["Binding", "EvidenceSource", "read_bounded", "read_folder", "unavailable"]
-
 _MAX_FILES = 64
 _MAX_FILE = 512 << 10
 

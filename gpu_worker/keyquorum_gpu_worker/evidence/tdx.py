@@ -25,8 +25,6 @@ from keyquorum_gpu_worker.evidence.quote_service import QuotingService
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded, unavailable
 from keyquorum_gpu_worker.evidence.tsm import TsmReports
 
-__all__ = ["SOURCES", "QuoteMaker", "Tdx", "TdxDevice", "cut_quote", "read_collateral"]
-
 _DEVICE = Path("/dev/tdx_guest")
 _NEEDS = "Run the worker in a TDX guest with the module tdx-guest loaded, as a user that may open the device."
 _HEADER_BYTES = 48

@@ -13,15 +13,13 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from keyquorum_core.attestation.evidence import EvidenceItem
-from keyquorum_core.attestation.tpm2.event_log import MAX_EVENT_LOG_BYTES
+from keyquorum_core.attestation.formats.tcg_event_log import MAX_EVENT_LOG_BYTES
 from keyquorum_core.attestation.tpm2.structures import HASHES, HashAlgorithm, hash_by_name
 from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, qualifying_data, verify_parsed
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded
 from keyquorum_gpu_worker.evidence.tss import DEFAULT_TCTI, Tss
-
-__all__ = ["SOURCES", "Tpm2", "persistent_handle"]
 
 SHA256 = next(each for each in HASHES if each.name == "sha256")
 

@@ -17,8 +17,6 @@ from typing import ClassVar
 
 from keyquorum_gpu_worker.evidence.source import unavailable
 
-__all__ = ["TsmReport", "TsmReports"]
-
 _MAX_BLOB = 256 << 10
 
 

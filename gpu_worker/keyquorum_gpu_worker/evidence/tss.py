@@ -13,8 +13,6 @@ from keyquorum_core.attestation.tpm2.keys import check_ak
 from keyquorum_core.attestation.tpm2.structures import parse_public
 from keyquorum_gpu_worker.evidence.source import unavailable
 
-__all__ = ["DEFAULT_TCTI", "Tss", "read_nv"]
-
 _NV_PIECE = 512  # bytes that every TPM can return at once
 
 DEFAULT_TCTI = "device:/dev/tpmrm0"

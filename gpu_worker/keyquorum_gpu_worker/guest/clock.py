@@ -16,8 +16,6 @@ from collections.abc import Callable
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["correct_clock", "keep_clock", "parse_answer"]
-
 _PACKET = struct.Struct("!BB22x8sQQ")  # flags, stratum, and the origin, receive and transmit timestamps
 _REQUEST = 4 << 3 | 3  # version 4, from a client
 _FROM_SERVER, _UNSYNCHRONISED = 4, 3

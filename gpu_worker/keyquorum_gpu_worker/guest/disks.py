@@ -9,8 +9,6 @@ from pathlib import Path
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_gpu_worker.guest.volume import FIRST_BYTES, MAX_VOLUME, SERIAL, Volume
 
-__all__ = ["ROOT_NAME", "Disk", "attached", "largest_spare", "read_volume"]
-
 ROOT_NAME = "keyquorum-root"
 """The name of the partition with the root file system, or the serial number of its virtio disk."""
 _MIN_SCRATCH = 1 << 30

@@ -12,8 +12,6 @@ from keyquorum_gpu_worker.config import CONFIG_NAME
 from keyquorum_gpu_worker.guest.scratch_disk import SCRATCH
 from keyquorum_gpu_worker.guest.volume import FILES, Volume
 
-__all__ = ["CLUSTER_ID", "MEASURED_SETTINGS", "OPERATORS", "ROLES", "SCRATCH_DISK", "make_folder", "needs_scratch_disk"]
-
 CLUSTER_ID = "cluster_id"
 """A measured setting, unless the image was bound with a roster that has no cluster id."""
 MEASURED_SETTINGS = "settings.json"

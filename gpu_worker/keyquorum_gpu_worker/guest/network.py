@@ -9,8 +9,6 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_gpu_worker.guest.programs import BUSYBOX, run, wait_for
 from keyquorum_gpu_worker.guest.volume import DHCP, Volume
 
-__all__ = ["LEASE_SCRIPT", "cards", "connect", "dhcp_client"]
-
 LEASE_SCRIPT = "/usr/sbin/dhcp-lease"
 _FAILURE = "the network cannot be set up"
 

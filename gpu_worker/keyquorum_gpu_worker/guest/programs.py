@@ -9,8 +9,6 @@ from typing import TypeVar
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["BUSYBOX", "run", "wait_for"]
-
 BUSYBOX = "/usr/sbin/busybox"
 _PATIENCE = 30
 _T = TypeVar("_T")

@@ -12,8 +12,6 @@ from pathlib import Path
 from keyquorum_gpu_worker.guest.disks import Disk
 from keyquorum_gpu_worker.guest.programs import BUSYBOX, run
 
-__all__ = ["SCRATCH", "mount_scratch"]
-
 SCRATCH = Path("/scratch")
 _TAGS = Path("/run/scratch-tags")
 _BLOCK, _TAG, _SECTOR, _MIB = 4096, 16, 512, 1 << 20

@@ -26,8 +26,6 @@ from keyquorum_gpu_worker.guest.scratch_disk import mount_scratch
 from keyquorum_gpu_worker.guest.volume import Volume
 from keyquorum_runtime.terminal.refusals import refusals
 
-__all__ = ["main", "worker_command"]
-
 _FOLDER = Path("/run/worker")
 _MEASURED = Path("/run/measured")
 _MAX_LINE = 4096

@@ -14,8 +14,6 @@ from ipaddress import ip_address, ip_interface
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["DHCP", "ENDORSEMENTS", "FILES", "FIRST_BYTES", "MAX_VOLUME", "SERIAL", "SETTINGS", "Volume"]
-
 FIRST_BYTES = b'{"address":'
 """The guest finds the volume by its start. Canonical JSON has this member first."""
 SERIAL = "keyquorum"

@@ -12,8 +12,6 @@ import fcntl
 import os
 import struct
 
-__all__ = ["encrypt", "forget", "key_of"]
-
 _SET_POLICY, _GET_POLICY, _ADD_KEY, _REMOVE_KEY = 0x800C6613, 0xC0096616, 0xC0506617, 0xC0406618
 _BY_IDENTIFIER = 2
 _POLICY = struct.pack("=BBBB4x", 2, 1, 4, 3)  # version, AES-256-XTS, AES-256-CTS, names padded to 32 bytes

@@ -20,8 +20,6 @@ from typing import Final
 
 from keyquorum_gpu_worker.jail import kernel, namespaces
 
-__all__ = ["READ_AHEAD", "detached", "mount", "mount_for_job", "unmount_below", "works"]
-
 READ_AHEAD: Final = 8 << 20
 """How many bytes of a mapped file the kernel asks for before a program needs them."""
 _KIND: Final = "fuse.keyquorum"

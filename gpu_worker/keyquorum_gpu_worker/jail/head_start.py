@@ -22,8 +22,6 @@ from keyquorum_gpu_worker.jail.processes import children_of, end_all
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
 
-__all__ = ["HeadStart"]
-
 
 class HeadStart:
     """A job's folder and user, and the launcher that waits in them. No other job may run until :meth:`close`."""

@@ -15,49 +15,6 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-__all__ = [
-    "CLONE_NEWIPC",
-    "CLONE_NEWNET",
-    "CLONE_NEWNS",
-    "CLONE_NEWPID",
-    "CLONE_NEWUSER",
-    "CLONE_NEWUTS",
-    "PR_SET_DUMPABLE",
-    "attach_mount",
-    "bind_mount",
-    "clear_dumpable",
-    "close_descriptors",
-    "connect",
-    "device_of",
-    "die_with_parent",
-    "drop_capabilities",
-    "enter_namespace",
-    "has_capabilities",
-    "landlock_abi",
-    "landlock_allow",
-    "landlock_enforce",
-    "landlock_ruleset",
-    "make_mounts_private",
-    "mount_detached",
-    "mount_overlay",
-    "mount_proc",
-    "mount_read_only",
-    "mount_terminals",
-    "mount_tmpfs",
-    "move_root",
-    "no_new_privileges",
-    "raw_stat",
-    "raw_statfs",
-    "raw_statx",
-    "read_memory",
-    "set_read_only",
-    "set_subreaper",
-    "system_call",
-    "unmount",
-    "unshare",
-    "write_memory",
-]
-
 CLONE_NEWNS = 0x0002_0000
 CLONE_NEWUTS = 0x0400_0000
 CLONE_NEWIPC = 0x0800_0000

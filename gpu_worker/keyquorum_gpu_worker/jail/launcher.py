@@ -38,8 +38,6 @@ from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, notification
 from keyquorum_gpu_worker.jail.served_files import ServedFiles, ThreadNames, stand_ins
 from keyquorum_gpu_worker.jail.served_sockets import Loopback, ServedSockets
 
-__all__ = ["NO_PROGRAM", "OWN_FOLDERS", "REFUSED_STATUS", "TEMPLATE", "JailSpec", "find_program", "main"]
-
 REFUSED_STATUS = 125
 NO_PROGRAM = "no such program"
 TEMPLATE = "template"

@@ -22,8 +22,6 @@ from keyquorum_gpu_worker.jail.processes import Usage, exact_memory, usage_of
 from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, ScratchFolder, measure
 from keyquorum_gpu_worker.jail.specification import most_processes
 
-__all__ = ["LOOK_SECONDS", "Watch", "setting"]
-
 LOOK_SECONDS = 0.2
 _SHARE = 0.005
 _LONGEST_PAUSE = 30.0

@@ -25,19 +25,6 @@ from pathlib import Path
 from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.own_root import PRIVATE
 
-__all__ = [
-    "HOST_NAME",
-    "Namespaces",
-    "allowed",
-    "closed_ancestors",
-    "enter",
-    "enter_with_network",
-    "private_bytes_used",
-    "start_loopback",
-    "unshare",
-    "usable",
-]
-
 HOST_NAME = "job"
 _SIOCSIFFLAGS, _SIOCSIFADDR, _IFF_UP = 0x8914, 0x8916, 1
 _INODE_BYTES = 1024

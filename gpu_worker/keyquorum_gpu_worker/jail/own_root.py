@@ -20,8 +20,6 @@ from dataclasses import dataclass
 
 from keyquorum_gpu_worker.jail import kernel
 
-__all__ = ["PRIVATE", "TERMINALS", "View", "inside", "replace_root", "require_inner_program"]
-
 PRIVATE = ("/tmp", "/dev/shm")  # noqa: S108 - the job gets its own empty, limited file systems there
 TERMINALS = "/dev/pts"
 _STAGE = "/dev"  # it exists everywhere, and no job sees it as a whole

@@ -16,8 +16,6 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["Usage", "children_of", "descendants", "end_all", "exact_memory", "usage_of"]
-
 _LOOKS = 4
 _LISTS_CHILDREN = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 """Only kernels with CONFIG_PROC_CHILDREN have these lists."""

@@ -25,8 +25,6 @@ from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_al
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
 
-__all__ = ["CHECK_SECONDS", "LOG_BYTES", "JobRun", "probe", "run_job"]
-
 CHECK_SECONDS = 900
 """The limit for a job that checks the machine. It ends a job that hangs, and is far above what a slow machine needs."""
 LOG_BYTES = 16 << 20

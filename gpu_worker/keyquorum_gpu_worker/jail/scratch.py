@@ -30,17 +30,6 @@ from typing import Self
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_gpu_worker.jail import fscrypt, fuse
 
-__all__ = [
-    "ScratchFolder",
-    "choose_base",
-    "failure",
-    "file_system_of",
-    "measure",
-    "protection_of",
-    "remove_tree",
-    "sweep",
-]
-
 _NAME = re.compile(r"keyquorum-job-([0-9]{1,10})-[0-9a-f]{16}")
 _MEMORY = ("tmpfs", "ramfs")
 _SHARED_MEMORY = "/dev/shm"  # noqa: S108 - the worker only makes its own private folders there

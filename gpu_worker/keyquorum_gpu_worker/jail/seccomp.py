@@ -22,21 +22,6 @@ from collections.abc import Collection
 
 from keyquorum_gpu_worker.jail.kernel import prctl, system_call
 
-__all__ = [
-    "DENIED",
-    "HIDDEN",
-    "MODES",
-    "OWNERS",
-    "SOCKETS",
-    "SUPERVISED",
-    "WATCHES",
-    "architecture",
-    "install",
-    "program",
-    "skip_ioctls",
-    "supervised_number",
-]
-
 _ARCHITECTURES = {"x86_64": (0xC000003E, 0), "aarch64": (0xC00000B7, 1)}  # AUDIT_ARCH_…, column of the tables
 
 Table = dict[str, tuple[int | None, int | None]]

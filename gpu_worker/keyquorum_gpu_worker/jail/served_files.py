@@ -19,8 +19,6 @@ from keyquorum_gpu_worker.jail.namespaces import closed_ancestors
 from keyquorum_gpu_worker.jail.notifications import Call, Handler
 from keyquorum_gpu_worker.jail.own_root import inside
 
-__all__ = ["SHARED_MEMORY", "ServedFiles", "ThreadNames", "opened_inside", "stand_ins"]
-
 SHARED_MEMORY = "/dev/shm"  # noqa: S108 - only the name; the files are in the job's folder
 _THREAD_NAME = re.compile(r"/proc/(?:self|[0-9]+)/task/([0-9]+)/comm|/proc/(?:thread-self|self)/comm")
 _PROCESS_NAMESPACE = re.compile(r"/proc/[0-9]+/ns/pid")

@@ -25,8 +25,6 @@ from keyquorum_gpu_worker.jail.notifications import Call, Handler
 from keyquorum_gpu_worker.jail.processes import descendants
 from keyquorum_gpu_worker.jail.served_files import opened_inside
 
-__all__ = ["Loopback", "ServedSockets"]
-
 _TCP_MD5SIG_EXT, _FOR_A_PREFIX = 32, 1
 _MOST_UNCONNECTED = 512
 _MOST_CONNECTING = 128

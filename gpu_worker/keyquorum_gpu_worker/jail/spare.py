@@ -22,8 +22,6 @@ from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.launcher import TEMPLATE
 from keyquorum_gpu_worker.jail.specification import PATH
 
-__all__ = ["Launcher", "discard", "has_copy", "prepare", "prepare_copy", "take"]
-
 _ANSWER_SECONDS = 5.0
 
 

@@ -21,19 +21,6 @@ from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS, JailSpec
 from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, ScratchFolder
 
-__all__ = [
-    "NETWORK_PROGRAMS",
-    "PATH",
-    "JobNetwork",
-    "Setup",
-    "choose_user",
-    "device_groups",
-    "gpu_devices",
-    "interpreter_folders",
-    "most_processes",
-    "specify",
-]
-
 PATH = "/usr/local/bin:/usr/bin:/bin"
 NETWORK_PROGRAMS = f"{OWN_FOLDERS}/network"
 _PACKAGES = f"{OWN_FOLDERS}/packages"

@@ -18,8 +18,6 @@ from keyquorum_gpu_worker.coordinator.standing import require_standing
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["Protocol", "protocol_of"]
-
 
 class Protocol(NamedTuple):
     """The checks that differ."""

@@ -11,8 +11,6 @@ from pathlib import Path
 from keyquorum_gpu_worker.machine.shares import MachinePart
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["describe"]
-
 
 def describe(share: MachinePart, region: str, evidence_types: Iterable[str], features: Iterable[str]) -> pb.Machine:
     provides = {

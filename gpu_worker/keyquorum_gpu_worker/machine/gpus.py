@@ -16,8 +16,6 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["Gpu", "find_gpus", "take_gpus"]
-
 
 @dataclass(frozen=True, slots=True)
 class Gpu:

@@ -11,8 +11,6 @@ from pathlib import Path
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.machine.gpus import Gpu, find_gpus
 
-__all__ = ["MachinePart", "whole_machine"]
-
 
 @dataclass(frozen=True, slots=True)
 class MachinePart:

@@ -25,8 +25,6 @@ from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, own_root, se
 from keyquorum_gpu_worker.network.layout import INTERFACE, NETMASK, PULSE_PORT, address_of
 from keyquorum_gpu_worker.network.netlink import attribute, nested, request
 
-__all__ = ["main"]
-
 _SIOCSIFFLAGS, _SIOCSIFADDR, _SIOCSIFNETMASK, _SIOCSIFMTU, _SIOCGIFINDEX = 0x8914, 0x8916, 0x891C, 0x8922, 0x8933
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR, _IFF_UP = 0x4004_54CA, 1, 0x1000, 0x4000, 1
 _NEW_LINK, _CREATE_NEW = 16, 0x600

@@ -10,8 +10,6 @@ from keyquorum_gpu_worker.network.layout import INTERFACE
 from keyquorum_gpu_worker.network.netlink import attribute, nested, request
 from keyquorum_gpu_worker.network.settings import Endpoint
 
-__all__ = ["KernelDevice"]
-
 _CONTROLLER, _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 16, 3, 1, 2
 _SET_DEVICE = 1
 _NAME, _PRIVATE_KEY, _FLAGS, _LISTEN_PORT, _PEERS = 2, 3, 5, 6, 8  # WGDEVICE_A_…

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["INTERFACE", "MOST_RANKS", "NETMASK", "PULSE_PORT", "address_of", "name_of"]
-
 INTERFACE = "kq0"
 NETMASK = "255.255.255.0"
 MOST_RANKS = 254

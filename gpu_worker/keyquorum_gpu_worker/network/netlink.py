@@ -6,8 +6,6 @@ import os
 import socket
 import struct
 
-__all__ = ["attribute", "nested", "request"]
-
 _REQUEST_WITH_ACK = 0x1 | 0x4
 _ERROR = 2
 _NESTED = 0x8000

@@ -21,8 +21,6 @@ from keyquorum_gpu_worker.network.pulse import Pulse
 from keyquorum_gpu_worker.network.settings import Endpoint, NetworkSettings
 from keyquorum_gpu_worker.network.userspace import UserspaceDevice, start_helper
 
-__all__ = ["Network", "Peer"]
-
 _NEEDS = (
     "Allow namespaces. Then run the worker as root on a kernel with WireGuard, or install wireguard-go and allow "
     "/dev/net/tun. Check [nodes] in worker.toml"

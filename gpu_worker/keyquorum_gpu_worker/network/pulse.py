@@ -14,8 +14,6 @@ import time
 
 from keyquorum_gpu_worker.network.layout import PULSE_PORT, address_of
 
-__all__ = ["Pulse"]
-
 _SECONDS = 1.0
 
 

@@ -11,8 +11,6 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["ADDRESS_VARIABLE", "PORTS_VARIABLE", "Endpoint", "NetworkSettings"]
-
 ADDRESS_VARIABLE, PORTS_VARIABLE = "KEYQUORUM_NODE_ADDRESS", "KEYQUORUM_NODE_PORTS"
 _ENDPOINT = re.compile(r"(?:([0-9.]{7,15})|\[([0-9a-fA-F:.]{2,45})\]):([0-9]{1,5})")
 _PORTS = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")

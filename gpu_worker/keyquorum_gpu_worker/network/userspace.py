@@ -15,8 +15,6 @@ from contextlib import ExitStack
 
 from keyquorum_gpu_worker.network.settings import Endpoint
 
-__all__ = ["UserspaceDevice", "start_helper"]
-
 _PATIENCE = 60.0
 _FOLDERS = "/usr/local/bin:/usr/bin:/usr/local/sbin:/usr/sbin"
 

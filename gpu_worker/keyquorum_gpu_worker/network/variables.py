@@ -7,8 +7,6 @@ from importlib.resources import files
 from keyquorum_gpu_worker.jail.specification import NETWORK_PROGRAMS
 from keyquorum_gpu_worker.network.layout import INTERFACE, name_of
 
-__all__ = ["command", "facts", "for_frameworks", "programs"]
-
 _PORT = "29500"
 _LAUNCHERS = (
     "mpirun",

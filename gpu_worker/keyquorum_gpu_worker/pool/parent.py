@@ -20,8 +20,6 @@ from keyquorum_runtime.rpc.claimed import Claimed, hint
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Pool"]
-
 _PAUSE_SECONDS = 5.0
 
 

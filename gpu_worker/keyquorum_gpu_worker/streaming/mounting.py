@@ -24,8 +24,6 @@ from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.caller.transfer import Waits
 
-__all__ = ["mount_data_set"]
-
 _PAGE_VISITS: Final = 4  # FUSE looks up each page that it copies, so huge pages are worth their cost this much earlier
 _SERVING: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
 

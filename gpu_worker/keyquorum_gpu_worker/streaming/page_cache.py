@@ -11,8 +11,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-__all__ = ["PIECE_BYTES", "PageCache"]
-
 PIECE_BYTES: Final = 16 << 20
 _FEWEST_PIECES: Final = 16  # so that no reader loses what the kernel has read ahead for it
 

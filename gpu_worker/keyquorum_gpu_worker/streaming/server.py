@@ -26,8 +26,6 @@ from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
 from keyquorum_gpu_worker.streaming.tree import Node
 from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
 
-__all__ = ["Server"]
-
 _IN: Final = struct.Struct("=IIQQIIII")
 _OUT: Final = struct.Struct("=IiQ")
 _RANGE: Final = struct.Struct("=8xQI")

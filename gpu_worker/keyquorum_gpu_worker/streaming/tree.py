@@ -10,8 +10,6 @@ from typing import Any, Final
 from keyquorum_core.datasets.listing import read_listing
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Node", "read_tree"]
-
 _MOST_NODES: Final = 500_000  # each takes some hundred bytes of the worker's memory
 
 

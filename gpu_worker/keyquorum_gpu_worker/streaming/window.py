@@ -11,8 +11,6 @@ from typing import Final
 
 from keyquorum_core.datasets.body import plaintext_before
 
-__all__ = ["AHEAD", "AbandonedError", "Window"]
-
 AHEAD: Final = 6
 """How many blocks are fetched before a reader that goes forward needs them, at first."""
 _GROWTH: Final = 32  # after this many blocks in a row, it is one more

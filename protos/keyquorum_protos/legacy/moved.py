@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["MODULES", "NAMES"]
-
 MODULES: Final = {
     "keyquorum_protos.wire": "keyquorum_runtime",
     "keyquorum_protos.wire.ahead": "keyquorum_runtime.rpc.ahead",
@@ -31,8 +29,27 @@ MODULES: Final = {
     "keyquorum_protos.wire.witness_http": "keyquorum_runtime.listeners.witness_http",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "keyquorum_runtime.disk.files": {
+        "parse_toml": "keyquorum_core.encoding.text_files:parse_toml",
+    },
     "keyquorum_runtime.joining.memory": {
         "Memory": "keyquorum_runtime.joining.memory:JoiningStore",
+    },
+    "keyquorum_runtime.timestamps": {
+        "LAST_SECOND": "keyquorum_core.times:LAST_SECOND",
+        "iso": "keyquorum_core.times:iso",
+        "moment": "keyquorum_core.times:moment",
+        "span": "keyquorum_core.times:span",
+        "utc": "keyquorum_core.times:utc",
+    },
+    "keyquorum_runtime.tls.certificates": {
+        "DAY": "keyquorum_runtime.tls.pairs:DAY",
+        "TlsIdentity": "keyquorum_runtime.tls.pairs:TlsIdentity",
+        "TlsSource": "keyquorum_runtime.tls.pairs:TlsSource",
+        "check_pair": "keyquorum_runtime.tls.pairs:check_pair",
+        "dates_of": "keyquorum_runtime.tls.pairs:dates_of",
+        "dns_name": "keyquorum_runtime.tls.pairs:dns_name",
+        "spiffe_id": "keyquorum_runtime.tls.pairs:spiffe_id",
     },
     "keyquorum_runtime.tls.connections": {
         "CertificateAuthority": "keyquorum_runtime.tls.certificates:CertificateAuthority",

@@ -10,8 +10,6 @@ from typing import Final
 
 from keyquorum_core.datasets.body import BLOCK_BYTES
 
-__all__ = ["Buffers"]
-
 _Block: Final = ctypes.c_char * BLOCK_BYTES
 _HUGE_PAGES_FROM: Final = 4 << 30  # they make each pass quicker, but a virtual machine needs long to provide them
 

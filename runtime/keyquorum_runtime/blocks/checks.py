@@ -14,8 +14,6 @@ from typing import Final
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-__all__ = ["CHECK_HEADER", "check_of", "content_md5"]
-
 CHECK_HEADER: Final = "x-keyquorum-check"
 
 

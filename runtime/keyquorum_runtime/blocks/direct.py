@@ -11,8 +11,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.signed_urls import Pieces, StoreConnection
 
-__all__ = ["BLOCK_SECONDS", "DETOUR_SECONDS", "Direct"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

@@ -9,8 +9,6 @@ from typing import Final, TypeVar
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, block_hasher, body_digest
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["MAX_BODY", "PIECE_BYTES", "SAME_HOST", "Layout", "split_digests"]
-
 T = TypeVar("T")
 
 MAX_BODY: Final = BLOCK_BYTES // 32 * BLOCK_BYTES

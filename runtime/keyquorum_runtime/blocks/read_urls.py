@@ -9,8 +9,6 @@ from typing import Final
 
 from keyquorum_protos.v1 import data_store_pb2 as pb
 
-__all__ = ["GROUP", "ReadUrls"]
-
 GROUP: Final = 64
 """The most blocks in one ``Locate``."""
 _KEPT_SECONDS: Final = 60.0

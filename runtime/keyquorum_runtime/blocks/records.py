@@ -16,20 +16,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "MAX_RECORD",
-    "PER_FOLDER",
-    "PREFIX",
-    "Record",
-    "RecordName",
-    "Row",
-    "Value",
-    "decode_row",
-    "encode_row",
-    "folder_of",
-    "generation_at",
-]
-
 PREFIX: Final = "records"
 MAX_RECORD: Final = 256 << 20
 """In bytes. A job's telemetry and live log can have 64 MiB each."""

@@ -25,8 +25,6 @@ from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import hang_up, read_body
 from keyquorum_runtime.web.route import Route
 
-__all__ = ["Pieces", "StoreConnection"]
-
 _CONNECT_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 30.0
 _SEND_BYTES: Final = 256 << 10

@@ -29,8 +29,6 @@ from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, ignored, to
 from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
 
-__all__ = ["CONNECTIONS", "Transfer"]
-
 T = TypeVar("T")
 _Exchange = Callable[[str, str, int], Awaitable[T]]
 """Moves a block. It gets the URL, the object's path and its size."""

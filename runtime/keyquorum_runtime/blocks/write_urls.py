@@ -10,8 +10,6 @@ from typing import Final
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["WriteUrls"]
-
 _WAIT_SECONDS: Final = 0.03
 
 

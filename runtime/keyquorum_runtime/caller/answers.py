@@ -9,8 +9,6 @@ from keyquorum_protos.v1.custodian_pb2 import ReleaseAnswer
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
-__all__ = ["share_in", "take_event"]
-
 
 def share_in(message: ReleaseAnswer, custodian: str) -> Answer:
     """The sealed share in a message of ``custodian``, NOT VERIFIED."""

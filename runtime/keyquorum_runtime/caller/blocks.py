@@ -21,8 +21,6 @@ from keyquorum_runtime.blocks.direct import Direct
 from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.claimed import Claimed, hint
 
-__all__ = ["DetourError", "read_blocks", "write_blocks"]
-
 _LANES: Final = 4
 _WRITERS: Final = 6  # with the blocks that are not yet recorded, they fit into what a sender keeps for another attempt
 _RECORD_SECONDS: Final = 0.25  # on a fast link, a call for every few blocks would take longer than they do

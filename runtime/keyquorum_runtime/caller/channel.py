@@ -17,8 +17,6 @@ from keyquorum_protos.v1.channels_pb2 import ChannelData
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["HANDSHAKE_SECONDS", "STARTING", "Channel", "Stream", "carry", "reset"]
-
 HANDSHAKE_SECONDS: Final = 30.0
 STARTING: Final = "starting"
 """The detail of an error which says that an agent will take callers when it has prepared its service."""

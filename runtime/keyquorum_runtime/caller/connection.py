@@ -19,8 +19,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error, sent_status
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.tls.caller_tls import CallerTls
 
-__all__ = ["CoordinatorConnection"]
-
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 

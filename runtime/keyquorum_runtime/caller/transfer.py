@@ -33,8 +33,6 @@ from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, to_verify
 from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
 
-__all__ = ["Pieces", "Transfer", "Waits"]
-
 _PIECE_BYTES: Final = 1 << 20
 _AHEAD: Final = 4  # pieces that are prepared while earlier ones are sent
 

@@ -24,17 +24,6 @@ from typing import Literal
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.disk.uncached import write_uncached
 
-__all__ = [
-    "StagedFile",
-    "atomic_file",
-    "make_folder",
-    "publish",
-    "replace_file",
-    "sync_file",
-    "write_new",
-    "write_staged",
-]
-
 Move = Literal["replace", "link", "rename"]
 """How a staged file gets its real name.
 

@@ -16,8 +16,6 @@ from keyquorum_core.encoding.streams import Source, write_all
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, decrypt_stream
 
-__all__ = ["PlainPieces", "decrypt_body", "write_folder"]
-
 _PAGE: Final = 4096
 
 

@@ -6,8 +6,6 @@ import os
 import time
 from pathlib import Path
 
-__all__ = ["Stamp", "settled", "stamp_of"]
-
 _SETTLED_NS = 1_000_000_000
 
 Stamp = tuple[int, int, int, int]

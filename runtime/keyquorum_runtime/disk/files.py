@@ -6,10 +6,7 @@ import stat
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-
-__all__ = ["local_folder", "parse_toml", "read_bytes", "read_private"]
 
 _MAX_FILE = 16 << 20
 

@@ -9,8 +9,6 @@ from typing import Final
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_runtime.disk.atomic import replace_file
 
-__all__ = ["replace_output"]
-
 _BEGINNINGS: Final = {
     "encrypted keys": (b'{"aead":',),
     "a backup": (b"keyquorum/v1/backup\n",),

@@ -9,8 +9,6 @@ import sys
 from contextlib import suppress
 from typing import BinaryIO, Final
 
-__all__ = ["PAGE", "aligned_memory", "write_uncached"]
-
 PAGE: Final = 4096
 _LEAST: Final = 1 << 20
 

@@ -23,8 +23,6 @@ from keyquorum_runtime.tls.dialing import channel_target, name_proxy, proxy_for
 from keyquorum_runtime.tls.pairs import dns_name
 from keyquorum_runtime.web.route import Route
 
-__all__ = ["BOARD_NAME", "MAX_BOARD", "MAX_MESSAGE", "BoardClient", "by_digest"]
-
 BOARD_NAME: Final = ("any", "coordinator", "board")
 """Cluster, role and name in the certificate of every board. The link's pin tells boards apart."""
 MAX_BOARD: Final = 64 << 20

@@ -19,18 +19,6 @@ from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = [
-    "ask_for_words",
-    "introduce",
-    "say",
-    "show_words",
-    "wait_for",
-    "wait_for_admission",
-    "warn_of_listener",
-    "warn_of_listeners",
-    "warn_of_words",
-]
-
 _POLL_SECONDS: Final = 1.0
 _PASSING: Final = (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.NOT_YET_VALID)
 _OF_OPERATOR: Final = (

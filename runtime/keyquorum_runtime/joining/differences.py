@@ -26,23 +26,9 @@ from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS, Revocations
-from keyquorum_runtime.timestamps import LAST_SECOND, moment, utc
-from keyquorum_runtime.tls.certificates import dates_of, name_of
-from keyquorum_runtime.tls.pairs import is_one_of
-
-__all__ = [
-    "NOT_SHOWABLE",
-    "REVOCABLE",
-    "certificate_facts",
-    "changes",
-    "differences",
-    "is_showable",
-    "key_changes",
-    "names_keys_of",
-    "removals",
-    "revoked_notes",
-    "visible_rows",
-]
+from keyquorum_core.times import LAST_SECOND, moment, utc
+from keyquorum_runtime.tls.certificates import name_of
+from keyquorum_runtime.tls.pairs import dates_of, is_one_of
 
 NOT_SHOWABLE: Final = "! NOT SHOWABLE: its text would be far larger than the document itself. Refuse it."
 """The only line for a document above the budget."""

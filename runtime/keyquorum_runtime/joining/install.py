@@ -15,17 +15,8 @@ from keyquorum_runtime.disk.atomic import make_folder, replace_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.moving import coordinator_address
-from keyquorum_runtime.tls.certificates import TlsIdentity, check_pair, new_request
-
-__all__ = [
-    "caller_settings",
-    "content_of",
-    "install_certificate",
-    "install_roster",
-    "lacking",
-    "replaces",
-    "signing_request",
-]
+from keyquorum_runtime.tls.certificates import new_request
+from keyquorum_runtime.tls.pairs import TlsIdentity, check_pair
 
 
 def content_of(path: Path) -> bytes:

@@ -19,8 +19,6 @@ from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import parse_address
 
-__all__ = ["Member", "check_same", "listen_for", "make_request", "open_link", "warn_of_address"]
-
 
 def open_link(text: str, folder: Path, role: str, name: str) -> Link:
     """Checks a link before any key is made. A folder that has begun to join takes only new links to the same board."""

@@ -20,8 +20,6 @@ from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import Sponsor
 from keyquorum_core.operators.roster import peek_roster
 
-__all__ = ["MAX_PER_SIGNER", "MEMORY", "JoiningStore"]
-
 MEMORY: Final = "joining.db"
 MAX_PER_SIGNER: Final = 256
 _PROPOSAL_BYTES: Final = 32 << 20

@@ -8,16 +8,15 @@ import stat
 from pathlib import Path
 from typing import Final
 
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.register import Register
 from keyquorum_runtime.disk.atomic import replace_file
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.dialogue import say
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import parse_address
-
-__all__ = ["coordinator_address", "follow_move", "forget_moves", "look_for_move", "with_member"]
 
 _FOLLOWED: Final = "moved to"
 _JOINED_AT: Final = "joined_at_address"

@@ -28,8 +28,6 @@ from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.tls.pairs import private_key
 
-__all__ = ["RosterReport", "conflict", "find_conflict", "is_report", "reports_among", "rosters_among"]
-
 _TYPE: Final = "application/vnd.keyquorum.roster-report.v1+json"
 _WHAT: Final = "roster report"
 _MAX_REPORT: Final = 4096

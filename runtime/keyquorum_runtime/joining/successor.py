@@ -24,8 +24,6 @@ from keyquorum_runtime.joining.moving import forget_moves
 from keyquorum_runtime.joining.roster_reports import RosterReport, find_conflict, rosters_among
 from keyquorum_runtime.listeners.ports import parse_address
 
-__all__ = ["Successor", "find_successor"]
-
 Reporter = Callable[[bytes, Roster], RosterReport]
 """Signs a report of a roster for the board with this pin."""
 _UNFINISHED: Final = "moving to a successor"

@@ -14,8 +14,6 @@ from starlette.types import ASGIApp
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.listeners.ports import parse_address
 
-__all__ = ["EmbeddedServer", "HttpListener"]
-
 _MAX_CONNECTIONS: Final = 64
 _GRACE_SECONDS: Final = 2
 

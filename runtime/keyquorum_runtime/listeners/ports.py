@@ -16,8 +16,6 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 
-__all__ = ["choose_port", "parse_address"]
-
 _ADDRESS: Final = re.compile(r"(?:\[[0-9a-fA-F:]{2,45}\]|[A-Za-z0-9.-]{1,253}):[0-9]{1,5}")
 _LOWEST: Final = 10_240
 _EPHEMERAL: Final = 32_768  # the default of Linux; the range of IANA begins at a higher port

@@ -15,8 +15,6 @@ from typing import Any, Final
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1.tunnels_pb2 import TunnelData
 
-__all__ = ["CHUNK", "INSTANCE_BYTES", "LocalSocket", "copy_in", "copy_out", "streams_of", "until_first"]
-
 CHUNK: Final = 256 << 10
 INSTANCE_BYTES: Final = 16
 

@@ -25,8 +25,6 @@ from keyquorum_core.ledger.add_checkpoint import MAX_ADD_CHECKPOINT, AddCheckpoi
 from keyquorum_core.ledger.notes import NoteSignature
 from keyquorum_runtime.listeners.http_listener import HttpListener
 
-__all__ = ["CheckpointWitness", "WitnessListener", "witness_app"]
-
 _SIZE: Final = "text/x.tlog.size"
 _TEXT: Final = "text/plain; charset=utf-8"
 _BODY_SECONDS: Final = 10.0

@@ -11,24 +11,10 @@ from typing import Any, Final, Protocol
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import LAST_SECOND, moment, span
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from keyquorum_runtime.timestamps import LAST_SECOND, moment, span
 from keyquorum_runtime.tls.expiry import WARNING_DAYS, Expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
-
-__all__ = [
-    "MAX_DELEGATION_ENDS",
-    "NOTICE_DAYS",
-    "CalendarEntry",
-    "CalendarGauges",
-    "in_order",
-    "joined",
-    "messages",
-    "of_epochs",
-    "of_expiry",
-    "of_roster",
-    "of_undecided",
-]
 
 _DAY: Final = 86400
 NOTICE_DAYS: Final = {

@@ -12,28 +12,10 @@ from typing import Final, Literal, TypeVar
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.times import moment, span
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults
-from keyquorum_runtime.timestamps import moment, span
-
-__all__ = [
-    "CLUSTER_STATES",
-    "Finding",
-    "Layer",
-    "State",
-    "admission_findings",
-    "in_causal_order",
-    "ledger_findings",
-    "outage",
-    "previous_rule_finding",
-    "prospect_findings",
-    "quorum_findings",
-    "quota_findings",
-    "state_and_cause",
-    "storage_findings",
-    "workers_findings",
-]
 
 State = Literal["healthy", "degraded", "failing"]
 CLUSTER_STATES: Final[tuple[State, ...]] = ("healthy", "degraded", "failing")

@@ -10,8 +10,6 @@ from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
 
-__all__ = ["PAUSED", "awaited_approvals", "backup_lacks", "in_words", "is_in_backup", "why_not_serving"]
-
 PAUSED: Final = "paused after repeated failures"
 _MAX_LACKING: Final = 256
 _FRESH_SECONDS: Final = 25  # the coordinator asks each custodian for its state every 10 s

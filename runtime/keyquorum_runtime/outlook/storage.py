@@ -10,8 +10,6 @@ from typing import Final
 
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["DATABASE", "LEDGER_DATABASE", "MAX_UNUSABLE", "REBUILDING", "STORE", "TILES", "StorageFaults", "data_tag"]
-
 DATABASE: Final = "database"
 LEDGER_DATABASE: Final = "ledger database"
 STORE: Final = "artifact store"

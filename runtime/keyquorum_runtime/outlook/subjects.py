@@ -7,17 +7,6 @@ from typing import Final
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1 import outlook_pb2 as pb
 
-__all__ = [
-    "ANY",
-    "ANY_KEY",
-    "HANDLE",
-    "KINDS",
-    "MAX_CLASSIFICATIONS",
-    "MAX_SUBJECTS",
-    "classification",
-    "split_handles",
-]
-
 KINDS: Final = ("key", "classification", "data", "grant", "service")
 MAX_SUBJECTS: Final = 100_000
 """The most stored subjects in one question."""

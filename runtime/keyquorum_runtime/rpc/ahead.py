@@ -7,8 +7,6 @@ from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
-__all__ = ["ahead"]
-
 T = TypeVar("T")
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from keyquorum_core.changes.statement import Question
 from keyquorum_protos.v1 import changes_pb2 as pb
 
-__all__ = ["question_message", "read_question"]
-
 
 def question_message(question: Question) -> pb.Question:
     return pb.Question(

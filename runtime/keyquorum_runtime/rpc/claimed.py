@@ -12,8 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import Generic, NoReturn, TypeVar, cast, final
 
-__all__ = ["Claimed", "as_claimed", "hint", "ignored", "part", "parts", "shown", "to_verify"]
-
 T = TypeVar("T")
 U = TypeVar("U")
 T_co = TypeVar("T_co", covariant=True)

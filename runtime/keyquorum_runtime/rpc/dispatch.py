@@ -6,8 +6,6 @@ from collections.abc import Iterable
 
 import grpc.aio
 
-__all__ = ["one_queue"]
-
 
 def one_queue(server: grpc.aio.Server) -> grpc.aio.Server:
     """A view of the server. For services that are added through it, the server finds each call's handler by its name.

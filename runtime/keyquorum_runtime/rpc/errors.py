@@ -38,9 +38,7 @@ from keyquorum_core.errors import (
     UnavailableError,
 )
 from keyquorum_core.release.clocks import compared
-from keyquorum_runtime.timestamps import utc
-
-__all__ = ["KEEP_TLS", "NOW_KEY", "STATUS_KEY", "busy", "from_rpc_error", "from_status", "sent_status", "to_status"]
+from keyquorum_core.times import utc
 
 DOMAIN = "keyquorum"
 STATUS_KEY: Final = "grpc-status-details-bin"

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from keyquorum_core.changes.delegations import Delegation
     from keyquorum_core.crypto.signing import PublicIdentity
 
-__all__ = ["ACTS_FOR_KEY", "ANY_ROLE", "Guard", "Peer", "peer_of"]
-
 ANY_ROLE = frozenset({"*"})
 ACTS_FOR_KEY = "keyquorum-for"
 """The metadata of a call that names the owner for which the caller acts."""

@@ -11,8 +11,6 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
-__all__ = ["PAGE_BYTES", "fill_page"]
-
 PAGE_BYTES: Final = 16 << 20
 """About the largest size of a page. Callers accept messages of 64 MiB, and no item comes near the difference."""
 

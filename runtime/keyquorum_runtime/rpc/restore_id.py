@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-__all__ = ["restore_id_of", "restore_metadata"]
-
 _KEY: Final = "keyquorum-restore"
 
 

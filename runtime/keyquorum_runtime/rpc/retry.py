@@ -18,8 +18,6 @@ import grpc
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 
-__all__ = ["BROKEN", "Backoff", "insist", "may_pass"]
-
 T = TypeVar("T")
 
 # Without our ErrorInfo, these codes mean that the connection failed. gRPC uses INTERNAL if a stream breaks while it

@@ -14,8 +14,6 @@ from typing import Any, TypeVar, cast
 import grpc
 import grpc.aio
 
-__all__ = ["answer_to"]
-
 T = TypeVar("T")
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import re
 
-__all__ = ["child_environment"]
-
 _SECRET = re.compile("PASSPHRASE|(^|_)PIN$", re.IGNORECASE)
 
 

@@ -9,8 +9,6 @@ from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
-__all__ = ["loading", "run_service"]
-
 T = TypeVar("T")
 
 _OPTIONAL: Final = ("colorama", "rich", "grpc_tools")

@@ -19,8 +19,6 @@ from structlog.typing import FilteringBoundLogger
 
 from keyquorum_core.errors import failure
 
-__all__ = ["configure", "logger", "report"]
-
 
 def configure(level: str = "info") -> None:
     """Set up logging for this process. ``level`` is debug, info, warning or error."""

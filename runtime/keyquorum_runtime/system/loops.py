@@ -9,8 +9,6 @@ from typing import TypeVarTuple
 from keyquorum_core.errors import failure
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["keep_running"]
-
 Ts = TypeVarTuple("Ts")
 _RESTART_SECONDS = 1.0
 

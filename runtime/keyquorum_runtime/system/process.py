@@ -10,8 +10,6 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["harden"]
-
 _PR_GET_DUMPABLE: Final = 3
 _PR_SET_DUMPABLE: Final = 4
 

@@ -11,8 +11,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["ConfigWatch", "notify_ready"]
-
 
 def notify_ready(status: str) -> None:
     """``status`` is a line for `systemctl status`. Without systemd, this does nothing."""

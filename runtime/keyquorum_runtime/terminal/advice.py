@@ -6,8 +6,6 @@ from typing import Final
 
 from keyquorum_core.errors import Reason
 
-__all__ = ["NEXT_STEPS"]
-
 _STATUS: Final = "`keyquorum status` shows which custodians are offline or refusing, and why."
 _ROSTERS: Final = "Check that you and the custodians have the same, newest roster: `keyquorum status` compares them."
 _SENDER: Final = "Get the document again from the person who signed it. If it still fails, do not use it."

@@ -24,8 +24,6 @@ from keyquorum_runtime.terminal.commands import Command, CommandGroup, HelpSecti
 from keyquorum_runtime.terminal.refusals import VERBOSE
 from keyquorum_runtime.terminal.wrapping import wrapped_to
 
-__all__ = ["PlainCommand", "build", "end_with", "examples_of"]
-
 Added = Callable[[], Mapping[str, Any]]
 """Returns typer's commands that other distributions add to a group, by name."""
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-__all__ = ["Command", "CommandGroup", "HelpSection", "Program", "overview"]
-
 
 class Command(NamedTuple):
     """A command. Its function's docstring is its help."""

@@ -14,8 +14,6 @@ import typer
 from keyquorum_core.times import LAST_SECOND, UNITS, read_span
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["duration", "duration_option", "expires_option", "in_words", "moment", "seconds_until"]
-
 _MOST_SECONDS = 10**10
 _MOST_DAYS = 100_000
 """A larger number is a Unix time."""

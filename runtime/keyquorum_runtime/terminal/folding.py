@@ -7,8 +7,6 @@ from typing import Final, TextIO
 from keyquorum_core.errors import printable
 from keyquorum_runtime.terminal.wrapping import columns_of
 
-__all__ = ["folded", "folded_to"]
-
 _CONTINUED: Final = "    | "
 
 

@@ -19,8 +19,6 @@ import typer
 
 from keyquorum_runtime.terminal.commands import Command, CommandGroup, Program
 
-__all__ = ["PlainLine", "read"]
-
 _KNOWN: Final = {
     *("default", "param_decls", "help", "metavar", "show_default"),
     *("envvar", "callback", "parser", "min", "max"),

@@ -12,8 +12,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.terminal.advice import NEXT_STEPS
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["VERBOSE", "refusals", "refuse", "show_refusal"]
-
 VERBOSE: ContextVar[bool] = ContextVar("verbose", default=False)
 """Whether the command line has ``--verbose``."""
 

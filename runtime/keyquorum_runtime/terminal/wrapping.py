@@ -7,8 +7,6 @@ import re
 import sys
 from typing import Final, TextIO
 
-__all__ = ["columns_of", "echo", "wrapped_to"]
-
 _WORD: Final = re.compile(r"\s*(?:\S*`[^`]{1,60}`\S*|\S+)")
 """A word with the spaces before it. A short command in backticks counts as one word."""
 _ARGUMENT: Final = re.compile(r"""\s*(?:'[^']*'|"[^"]*"|\S)+""")

@@ -28,8 +28,6 @@ from keyquorum_runtime.tls.tls_files import TlsFiles, TlsInMemory
 if TYPE_CHECKING:
     from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesAsyncStub
 
-__all__ = ["CallerTls", "renewals_ended"]
-
 _ASK_AGAIN_SECONDS: Final = 3600.0
 _PATIENCE_SECONDS: Final = 10.0
 _TASK: Final = "renewal of a TLS certificate"

@@ -29,8 +29,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_runtime.tls.pairs import (
     DAY,
     TlsIdentity,
-    TlsSource,
-    check_pair,
     dates_of,
     dns_name,
     encoded_key,
@@ -39,33 +37,6 @@ from keyquorum_runtime.tls.pairs import (
     unmatched,
     unreadable,
 )
-
-__all__ = [
-    "AUTHORITY_DAYS",
-    "DAY",
-    "EARLY",
-    "LONGEST_DAYS",
-    "OWN_DAYS",
-    "RENEW_BEFORE",
-    "CertificateAuthority",
-    "TlsIdentity",
-    "TlsSource",
-    "check_pair",
-    "dates_of",
-    "dns_name",
-    "is_authority",
-    "is_issued_by",
-    "is_later",
-    "is_root_of",
-    "is_single",
-    "issue_own",
-    "name_of",
-    "new_request",
-    "same_names",
-    "same_subject",
-    "self_signed",
-    "spiffe_id",
-]
 
 OWN_DAYS: Final = 90
 """Lifetime of the certificates that a custodian or coordinator issues itself."""

@@ -14,8 +14,6 @@ import grpc.aio
 from keyquorum_runtime.messages import read_answer
 from keyquorum_runtime.tls.pairs import TlsIdentity, TlsSource
 
-__all__ = ["Connect", "FollowingChannel", "Roots", "present_roots"]
-
 Roots = Sequence[bytes] | Callable[[], Sequence[bytes]]
 """Trusted certificates (PEM), or a function that returns the ones to trust now."""
 Connect = Callable[[TlsIdentity, tuple[bytes, ...]], grpc.aio.Channel]

@@ -14,8 +14,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 if TYPE_CHECKING:
     from keyquorum_runtime.web.route import Proxy
 
-__all__ = ["channel_target", "name_proxy", "proxy_for"]
-
 
 def proxy_for(address: str) -> Proxy | None:
     """The proxy for calls to ``address`` (host:port). Raises :class:`MalformedError` if it cannot be used."""

@@ -8,20 +8,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_runtime.timestamps import utc
+from keyquorum_core.times import utc
 from keyquorum_runtime.tls.pairs import DAY, dates_of
 from keyquorum_runtime.tls.tls_files import TlsFiles
-
-__all__ = [
-    "WARNING_DAYS",
-    "DailyWarnings",
-    "Expiry",
-    "expired_peer",
-    "expiries_of",
-    "expiry_of",
-    "own_expiry",
-    "warnings",
-]
 
 WARNING_DAYS: Final = 60
 

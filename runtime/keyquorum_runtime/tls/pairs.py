@@ -17,21 +17,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "DAY",
-    "TlsIdentity",
-    "TlsSource",
-    "check_pair",
-    "dates_of",
-    "dns_name",
-    "encoded_key",
-    "is_one_of",
-    "private_key",
-    "spiffe_id",
-    "unmatched",
-    "unreadable",
-]
-
 DAY: Final = 86400
 _SINGLE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----\n([A-Za-z0-9+/=\n]+)-----END CERTIFICATE-----\n")
 

@@ -10,8 +10,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.tls.certificates import name_of
 from keyquorum_runtime.tls.expiry import Expiry, expiries_of
 
-__all__ = ["roster_expiries"]
-
 _REMEDY = (
     "An operator of the cluster renews it with the next roster: `keyquorum roster change ROSTER --certificates"
     " --operator-key KEY --out NEXT`."

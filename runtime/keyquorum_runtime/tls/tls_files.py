@@ -14,8 +14,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.tls.pairs import DAY, TlsIdentity, check_pair, dates_of, is_one_of
 
-__all__ = ["CallerFiles", "TlsFiles", "TlsInMemory"]
-
 _MAX: Final = 64 << 10
 _LOOK_SECONDS: Final = 1.0
 _REPLACED_AFTER: Final = 60 * DAY

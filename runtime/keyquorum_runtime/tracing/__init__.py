@@ -21,8 +21,6 @@ from keyquorum_core.errors import KeyquorumError
 if TYPE_CHECKING:
     from keyquorum_runtime.tracing.export import Exporter, Recording
 
-__all__ = ["ROOT", "Span", "enabled"]
-
 ROOT: Final = "submit"
 """The label of a job's first span."""
 

@@ -20,8 +20,6 @@ from opentelemetry.sdk.trace import SpanLimits, TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.id_generator import IdGenerator
 
-__all__ = ["Exporter", "Recording"]
-
 _SECONDS = 2.0  # for each batch; a process waits for the last one when it ends
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import ssl
 
-__all__ = ["trusting"]
-
 
 def trusting(pem: bytes | None = None) -> ssl.SSLContext:
     """A context that verifies a server's chain and name, with only the certificates in ``pem``, or else the system's.

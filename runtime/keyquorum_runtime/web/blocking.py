@@ -17,8 +17,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_runtime.web.route import Route
 
-__all__ = ["Response", "hang_up", "read_body", "request"]
-
 _PIECE_BYTES: Final = 64 << 10
 
 

@@ -22,8 +22,6 @@ from urllib.request import getproxies_environment, proxy_bypass_environment  # t
 
 from keyquorum_runtime.web.authorities import trusting
 
-__all__ = ["Proxy", "ProxyError", "Route"]
-
 _PORTS: Final = {"http": 80, "https": 443}
 
 

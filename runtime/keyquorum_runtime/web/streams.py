@@ -17,8 +17,6 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.route import Route
 
-__all__ = ["HttpStream", "StaleError"]
-
 _CHUNK: Final = 1 << 18
 
 

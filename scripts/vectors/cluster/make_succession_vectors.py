@@ -14,7 +14,8 @@ from keyquorum_core.changes.handover import sign_handover, topic
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import Operator, Roster, RosterCustodian
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, identity, recipient, write
 
 PEM = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"

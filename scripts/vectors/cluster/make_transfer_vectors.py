@@ -11,7 +11,8 @@ from keyquorum_core.changes.transfers import Acceptance, Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.datasets.deletion import DATA_SET, JOB, Deletion
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
 from scripts.vectors.vector_files import NOW, Vector, b64, identity, write
 

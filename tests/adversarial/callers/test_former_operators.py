@@ -6,7 +6,7 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import Operator
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_protos.v1 import certificates_pb2, certificates_pb2_grpc, drills_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.integration import conftest as served

@@ -17,8 +17,8 @@ from keyquorum_coordinator.drills.rehearsal import Order, Rehearsal
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_core.drill_report import KINDS, DrillOutcome, DrillReport
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_custodian.decide.records import cannot_give
 from keyquorum_custodian.drills.faults import faults_of
-from keyquorum_custodian.keystore.records import cannot_give
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_protos.v1 import drills_pb2 as pb
 from tests.support.keys.drills import scene

@@ -29,7 +29,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.joining.request import PARTS
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_custodian.node import open_node
 from keyquorum_gpu_worker import config as worker_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse

@@ -10,13 +10,14 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from keyquorum.admin.operators.certificates import fetch_offers
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.roster import open_card
+from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian.renewal import take_over
 from keyquorum_custodian.tls_files import NEXT, make_offer
 from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_runtime.tls import certificates
 from keyquorum_runtime.tls.caller_tls import CallerTls
-from keyquorum_runtime.tls.certificates import DAY, CertificateAuthority, self_signed
+from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
+from keyquorum_runtime.tls.pairs import DAY
 from keyquorum_runtime.tls.tls_files import TlsFiles
 from tests.support.bed.committee import found_committee
 

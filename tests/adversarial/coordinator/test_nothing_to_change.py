@@ -31,8 +31,8 @@ from keyquorum_core.job.service import revocation_id
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
+from keyquorum_core.times import utc
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
-from keyquorum_runtime.timestamps import utc
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
 from tests.support.logs.revocations import BOB, FIRST, SECOND, coordinator, revoke, revoke_and_lift

@@ -8,8 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offers
-from keyquorum.admin.operators.rosters import follow_profile
-from keyquorum.cluster.profile import load_profile
+from keyquorum.cluster.profile import follow_profile, load_profile
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_runtime.joining.memory import MEMORY

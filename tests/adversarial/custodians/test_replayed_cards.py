@@ -9,7 +9,7 @@ from keyquorum.admin.operators.certificates import fetch_offers
 from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import RefusedError
-from keyquorum_core.operators.roster import EnrolmentCard, make_card
+from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
 from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.bed.committee import found_committee
 from tests.support.boards.cards import Offering

@@ -9,7 +9,8 @@ from keyquorum_core.changes.rules import next_history
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import operators_file, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.server import serve
 from keyquorum_custodian.trust.roster_files import read_next

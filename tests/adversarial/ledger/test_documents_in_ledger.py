@@ -11,7 +11,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
-from keyquorum_custodian.trust.bulletins import Source
+from keyquorum_custodian.decide.documents import Source
 from tests.support import ceremonies
 from tests.support.bed.direct_client import DirectConnection, profile_of
 from tests.support.logs.continuations import leave_out_last_change

@@ -17,7 +17,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import Sponsor, sponsor_words
-from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import operators_file, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.bed.committee import found_committee
 from tests.support.boards.former_operators import OLGA, PER, QUINN, following, new_keys, with_keys

@@ -8,7 +8,7 @@ import pytest
 
 from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, parse_log_keys
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
-from keyquorum_core.operators.roster import IndependentWitness
+from keyquorum_core.operators.roster_entries import IndependentWitness
 from keyquorum_runtime.listeners.witness_http import WitnessListener
 from tests.support.custodian import THREE, TWO_OF_THREE
 from tests.support.logs.false_dates import release, with_false_dates

@@ -8,15 +8,16 @@ import pytest
 
 import keyquorum_custodian.cli
 from keyquorum.admin.inbox import completion
-from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.admin.transfers import TransferMethods
+from keyquorum.cluster.profile import follow_profile
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from tests.support.board import PASSPHRASE, command
 from tests.support.boards.founded import agree, founded, scene
 from tests.support.boards.hostile_operator import post, stated

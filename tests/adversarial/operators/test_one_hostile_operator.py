@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.operators.rosters import follow_profile
+from keyquorum.cluster.profile import follow_profile
 from keyquorum_coordinator.config import load_trust
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
 from keyquorum_core.crypto.signing import sign_many
@@ -17,7 +17,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import MEMBERS, Document
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import IndependentWitness, operators_file, sign_roster
+from keyquorum_core.operators.roster import operators_file, sign_roster
+from keyquorum_core.operators.roster_entries import IndependentWitness
 from keyquorum_core.operators.succession import own_signatures
 from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.differences import differences, names_keys_of

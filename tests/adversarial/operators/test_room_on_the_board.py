@@ -15,7 +15,8 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.joining.documents import MAX_DOCUMENT, MAX_PAYLOAD, REFUSAL, Document
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.member import Member
 from tests.support.boards.founded import OPERATORS, founded, key_of, scene

@@ -13,7 +13,8 @@ from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.jobs.grants.named_data import with_digests
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
-from keyquorum_core.datasets.grant import Grant, code_digest
+from keyquorum_core.datasets.code import code_digest
+from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import assemble, endorse
 from keyquorum_core.errors import Reason

@@ -24,7 +24,8 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service, revocation_id
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_custodian.cli.owners import owner_add
 from keyquorum_custodian.outlook.judge import Judge

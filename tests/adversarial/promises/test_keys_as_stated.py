@@ -34,7 +34,8 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import EnrolmentCard, make_card, sign_roster
+from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_protos.v1 import custodian_pb2 as pb

@@ -22,8 +22,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.recovery import WAITING_SECONDS
-from keyquorum_core.operators.roster import MAX_ROSTER, Operator, operators_file, peek_roster, sign_roster
-from keyquorum_core.operators.roster_entries import IndependentWitness
+from keyquorum_core.operators.roster import MAX_ROSTER, operators_file, peek_roster, sign_roster
+from keyquorum_core.operators.roster_entries import IndependentWitness, Operator
 from keyquorum_core.operators.succession import approved_by, open_successor, own_signatures
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore

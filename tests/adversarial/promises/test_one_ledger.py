@@ -14,7 +14,7 @@ import pytest
 from keyquorum.cluster.ledger.own_witness import OwnWitness, create_witness, open_witness, parse_log_keys
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
-from keyquorum_core.operators.roster import IndependentWitness
+from keyquorum_core.operators.roster_entries import IndependentWitness
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import change_roster, found_committee
 from tests.support.custodian import THREE, TWO_OF_THREE

@@ -13,7 +13,8 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Statement
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.roster import Operator, peek_roster, sign_roster
+from keyquorum_core.operators.roster import peek_roster, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from tests.support.custodian import new_roster
 from tests.support.logs.lying_answers import Coordinator, Echoing, changed
 from tests.support.logs.missed_rosters import CORRUPT, DECEIVED, five, others, restart_with, settle

@@ -9,7 +9,8 @@ from keyquorum.cli import run
 from keyquorum.cli.auditors.audit_exposure import _inventories
 from keyquorum.cluster.profile import follow_profile, load_profile
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import operators_file, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from tests.support.boards.former_operators import QUINN, following, joined_before_per_leaves, left

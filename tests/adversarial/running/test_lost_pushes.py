@@ -8,7 +8,8 @@ import pytest
 from keyquorum.data.listing import Listing
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.restoring import continuing
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.types import Change
 from tests.support.bed.cluster import connect, fails, next_roster, running_cluster

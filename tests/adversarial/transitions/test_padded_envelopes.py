@@ -12,7 +12,7 @@ from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS
 from keyquorum_core.operators.roster import peek_roster, sign_roster
-from keyquorum_custodian.trust.bulletins import Source
+from keyquorum_custodian.decide.documents import Source
 from keyquorum_protos.v1.custodian_pb2 import GetCertificateResponse
 from tests.support.boards.founded import founded, key_of, scene
 from tests.support.boards.misleading_documents import successor

@@ -9,7 +9,8 @@ from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import MalformedError, UnavailableError
 from keyquorum_core.ledger.merkle import MAX_SIZE, node_hash

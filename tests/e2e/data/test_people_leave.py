@@ -23,7 +23,8 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import CLUSTER, program
-from keyquorum_runtime.tls.certificates import CertificateAuthority, TlsIdentity
+from keyquorum_runtime.tls.certificates import CertificateAuthority
+from keyquorum_runtime.tls.pairs import TlsIdentity
 from tests.support import forked
 from tests.support.agents import Agent, describe
 from tests.support.ceremonies import refused

@@ -17,7 +17,7 @@ import pytest
 from keyquorum.cli import run
 from keyquorum.jobs.packed.sections import framed
 from keyquorum_coordinator.cli.init import issue_certificate
-from keyquorum_core.job.options import MAX_NODES
+from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.ranks import Attempt
 from keyquorum_gpu_worker.attempt import execution
 from keyquorum_gpu_worker.attempt.ranks import meeting

@@ -10,7 +10,7 @@ import urllib.request
 
 import pytest
 
-from keyquorum_runtime.tls.certificates import dates_of
+from keyquorum_runtime.tls.pairs import dates_of
 from tests.support.cluster import eventually
 from tests.support.processes.aging import aging
 

@@ -32,12 +32,12 @@ from keyquorum_custodian.ceremonies.rebuild import Rebuilding
 from keyquorum_custodian.decide.ceremonies.destroying import check_destroying
 from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRow
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keys.verified import Facts
 from keyquorum_custodian.keystore import schema
-from keyquorum_custodian.keystore.records import ACTIVE, DESTROYED, CeremonyRow
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes as ledger
 from keyquorum_custodian.ledger.changes import Changes

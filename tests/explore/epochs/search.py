@@ -16,7 +16,7 @@ from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.legacy.epoch_lists import IMPORTED, old_epoch, old_key
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_custodian.keystore.records import DESTROYED
+from keyquorum_custodian.decide.records import DESTROYED
 from tests.explore.epochs.client import Client, Conclusions, Memory, Shown
 from tests.explore.epochs.cluster import KEY, Cluster, Epoch
 from tests.explore.epochs.custodian import Custodians, Disk, Log

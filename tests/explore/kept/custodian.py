@@ -16,10 +16,10 @@ from keyquorum_core.changes.rules import leaf_of
 from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.decide.transitions import retained_changes
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore import schema
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes
 from keyquorum_custodian.ledger.changes import Changes

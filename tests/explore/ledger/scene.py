@@ -23,14 +23,8 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import (
-    RELEASE,
-    IndependentWitness,
-    Operator,
-    Roster,
-    RosterCustodian,
-    sign_roster,
-)
+from keyquorum_core.operators.roster import RELEASE, Roster, sign_roster
+from keyquorum_core.operators.roster_entries import IndependentWitness, Operator, RosterCustodian
 from keyquorum_runtime.tls.certificates import self_signed
 
 NOW = 1_800_000_000

@@ -16,7 +16,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner
 from keyquorum_core.ledger.log_trust import LogTrust
-from keyquorum_core.operators.roster import RELEASE, IndependentWitness, Operator, Roster, RosterCustodian
+from keyquorum_core.operators.roster import RELEASE, Roster
+from keyquorum_core.operators.roster_entries import IndependentWitness, Operator, RosterCustodian
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_runtime.tls.certificates import self_signed
 

@@ -9,7 +9,8 @@ import pytest
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.ceremonies import driver, takeover
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from tests.support.bed.ceremonies import ceremony_engine
 from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy

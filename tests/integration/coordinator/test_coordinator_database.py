@@ -16,7 +16,8 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.storage.database import Base, Database, EventRow, JobRow, make_engine
+from keyquorum_coordinator.storage.database import Base, Database, EventRow, JobRow
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from tests.support.processes.release_data import ReleaseData
 from tests.support.scenes.coordinator import new_job

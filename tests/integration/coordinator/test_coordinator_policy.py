@@ -18,7 +18,8 @@ from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy, install_document
 from keyquorum_coordinator.jobs.stored.leaves import denying_decision
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.leaves.types import NO_POLICY, JobDenied, parse_leaf

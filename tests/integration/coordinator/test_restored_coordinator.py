@@ -24,7 +24,8 @@ from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.restoring.newest_file import read_newest
 from keyquorum_coordinator.ledger.setup import open_log, restore_leaves
 from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.manifest import sign_manifest

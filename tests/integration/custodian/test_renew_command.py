@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from keyquorum_core.encoding.names import read_aloud
-from keyquorum_core.operators.roster import open_card
+from keyquorum_core.operators.enrolment import open_card
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import PASSPHRASE, custodian_command, start_custodian_process
 

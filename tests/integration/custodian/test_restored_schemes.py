@@ -12,7 +12,7 @@ import pytest
 
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.roster import open_card
+from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.restore_state import RestoreState

@@ -21,7 +21,7 @@ from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_runtime.joining.member import make_request
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.guard import Peer
-from keyquorum_runtime.tls.certificates import DAY
+from keyquorum_runtime.tls.pairs import DAY
 from tests.support import forked
 from tests.support.outside.postgres import postgres
 

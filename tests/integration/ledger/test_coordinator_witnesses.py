@@ -18,7 +18,7 @@ from keyquorum_core.leaves.types import Alarm, parse_leaf
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_core.operators.roster import IndependentWitness
+from keyquorum_core.operators.roster_entries import IndependentWitness
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Tail
 from keyquorum_custodian.server.serve import CustodianServer

@@ -25,7 +25,8 @@ from keyquorum_coordinator.ledger.log import Entry, Log
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.ledger.stores.leaf_store import MovedError
-from keyquorum_coordinator.storage.database import Base, Database, make_engine
+from keyquorum_coordinator.storage.database import Base, Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import Change, JobSubmitted, RosterInUse, parse_leaf
 from keyquorum_core.ledger.log_keys import SignedCheckpoint

@@ -8,7 +8,8 @@ from sqlalchemy import text
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.plain import look_up
 from keyquorum_core.errors import KeyquorumError, MalformedError, UnavailableError
 from tests.support.bed.committee import found_committee

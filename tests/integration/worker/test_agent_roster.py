@@ -9,7 +9,8 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import RELEASE, operators_file, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.config import load_config, load_roster
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse

@@ -27,7 +27,8 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.notes import parse_note
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import RELEASE, Operator, Roster, RosterCustodian
+from keyquorum_core.operators.roster import RELEASE, Roster
+from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, sign_receipts, window_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc

@@ -51,7 +51,8 @@ from keyquorum_core.job.telemetry import Chain, Record, open_records
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.witness_keys import witness_name
-from keyquorum_core.operators.roster import Operator, Roster, RosterCustodian, sign_roster
+from keyquorum_core.operators.roster import Roster, sign_roster
+from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from keyquorum_core.release.protocol import (
     WINDOW_SECONDS,
     Answer,

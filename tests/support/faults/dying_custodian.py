@@ -28,7 +28,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_custodian import enrolment
 from keyquorum_custodian.backup import restore
 from keyquorum_custodian.config import CustodianConfig
-from keyquorum_custodian.keystore.records import CeremonyRow
+from keyquorum_custodian.decide.records import CeremonyRow
 from keyquorum_custodian.keystore.store import Keystore, ReleaseRecord
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.server.serve import serve

@@ -9,7 +9,8 @@ from unittest.mock import AsyncMock
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.changes import Changes as CoordinatorChanges
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of

@@ -42,7 +42,8 @@ from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import CLUSTER, Layout, program
 from keyquorum_runtime.listeners.ports import choose_port
-from keyquorum_runtime.tls.certificates import CertificateAuthority, TlsIdentity
+from keyquorum_runtime.tls.certificates import CertificateAuthority
+from keyquorum_runtime.tls.pairs import TlsIdentity
 from tests.support import forked
 from tests.support.cluster import KEY, Running, eventually, lay_out
 from tests.support.custodian import PASSPHRASE, save_keys

@@ -12,7 +12,8 @@ from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.restoring import continuing
 from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.transitions.requests import Requests

@@ -6,7 +6,8 @@ import pytest
 
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import new_roster
 from tests.support.renewing import NEXT, copied, open_copy, prepared

@@ -13,7 +13,7 @@ from lan import Namespace
 from ranks_on_lan import Rank, connect, run_all
 
 from keyquorum_core.errors import UnavailableError
-from keyquorum_core.job.options import MAX_NODES
+from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_gpu_worker.guest.programs import BUSYBOX
 from keyquorum_gpu_worker.network.private import Network, Peer
 from keyquorum_gpu_worker.network.settings import NetworkSettings

@@ -18,7 +18,7 @@ import pytest
 
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import CLUSTER, REGION, Layout, program
-from keyquorum_runtime.tls.certificates import DAY
+from keyquorum_runtime.tls.pairs import DAY
 from tests.support.cluster import eventually, lay_out
 from tests.support.json_members import write_job
 from tests.support.outside.softhsm import MODULE, PIN

@@ -20,7 +20,8 @@ from keyquorum.cluster.files.keyfiles import create_keys
 from keyquorum_core.crypto.keywrap import load_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import Operator, peek_roster, sign_roster
+from keyquorum_core.operators.roster import peek_roster, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_custodian.operator.client import fetch_approvals
 from keyquorum_local import layout as local
 from keyquorum_local.cluster import Cluster, Process

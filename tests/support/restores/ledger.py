@@ -16,7 +16,7 @@ from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_co
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.stores.leaf_store import LeafRow
-from keyquorum_coordinator.storage.database import make_engine
+from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_custodian.ledger.copies import FILE

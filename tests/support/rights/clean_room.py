@@ -10,7 +10,8 @@ import keyquorum
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import CLUSTER
-from keyquorum_runtime.tls.certificates import CertificateAuthority, TlsIdentity
+from keyquorum_runtime.tls.certificates import CertificateAuthority
+from keyquorum_runtime.tls.pairs import TlsIdentity
 from tests.support import forked
 from tests.support.cluster import Running, lay_out
 from tests.support.custodian import PASSPHRASE, THREE, save_keys

@@ -13,8 +13,8 @@ import pyarrow.csv as pacsv
 import pyarrow.ipc as ipc
 import pyarrow.parquet as pq
 
+from keyquorum.data.formats.mapping_header import MappingHeader
 from keyquorum.prepare.budget import PrivacyLedger
-from keyquorum.prepare.mapping import MappingHeader
 from keyquorum.prepare.pipeline import parse_pipeline
 from keyquorum.prepare.running import PreparedData, PrepareKeys, run
 from keyquorum_core.crypto.hpke import RecipientKey

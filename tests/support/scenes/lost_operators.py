@@ -10,7 +10,8 @@ from pathlib import Path
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.recovery import WAITING_SECONDS
-from keyquorum_core.operators.roster import Operator, Roster, sign_roster
+from keyquorum_core.operators.roster import Roster, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.policy import KeptTime

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from unittest import mock
 
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.operators.roster import RosterCustodian, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_custodian.backup.create import write_backup
 from keyquorum_custodian.backup.history import History
 from keyquorum_custodian.backup.restore import Restored, restore

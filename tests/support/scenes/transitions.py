@@ -11,7 +11,8 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import IndependentWitness, Operator, sign_roster
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.operators.roster_entries import IndependentWitness, Operator
 from keyquorum_custodian.ledger.witness import CosignedNote
 from tests.support.custodian import new_roster
 from tests.support.ledger import MemoryLog

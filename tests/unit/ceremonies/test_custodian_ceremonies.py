@@ -23,8 +23,8 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.ceremonies.make import Shared
 from keyquorum_custodian.ceremonies.steps import Proposed
+from keyquorum_custodian.decide.records import CeremonyRow
 from keyquorum_custodian.keys.epochs import load_epoch
-from keyquorum_custodian.keystore.records import CeremonyRow
 from keyquorum_custodian.node import Node, open_node
 from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make, refused

@@ -14,7 +14,9 @@ from keyquorum.admin.renewal import missing_signatures, new_since, next_roster, 
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import EnrolmentCard, Operator, RosterCustodian, make_card, peek_roster
+from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
+from keyquorum_core.operators.roster import peek_roster
+from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_core.revocations import Revocation
 from tests.support.bed.committee import found_committee

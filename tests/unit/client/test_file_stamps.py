@@ -5,7 +5,8 @@ import os
 
 import pytest
 
-from keyquorum.jobs.folders.folder import FolderFile, walk
+from keyquorum.jobs.folders.attachments.file import FolderFile
+from keyquorum.jobs.folders.folder import walk
 from keyquorum.jobs.folders.stamps import stamp_of
 
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from keyquorum.admin.operators.rosters import operators_file
 from keyquorum.cli import run
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.roster import operators_file
 from tests.support.vendor import MEASUREMENT, bulletin, development_chip, inventory_json, reference_json
 from tests.support.vendors.composite import reference_body
 from tests.support.vendors.vectors import vectors_folder

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from keyquorum.admin.operators.bulletins import KINDS, kind_named
-from keyquorum.admin.operators.rosters import operators_file
 from keyquorum.cli import run
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -21,9 +20,10 @@ from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_core.operators.roster import operators_file, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
+from keyquorum_core.times import utc
 from keyquorum_runtime.joining.differences import differences
-from keyquorum_runtime.timestamps import utc
 from tests.support.client_world import the_world
 from tests.support.custodian import PASSPHRASE, save_keys
 from tests.support.vendor import inventory_json, reference_json

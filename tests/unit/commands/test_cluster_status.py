@@ -18,7 +18,6 @@ from rich.console import Console
 
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.verified import VerifiedEpochs
 from keyquorum.aio import AsyncClient
 from keyquorum.cli import run
@@ -31,6 +30,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
 from keyquorum_protos.v1 import drills_pb2
+from keyquorum_runtime.outlook.findings import Finding
 from keyquorum_runtime.rpc.errors import to_status
 from tests.support.client_world import World, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
@@ -387,7 +387,7 @@ async def test_watching_outlives_a_coordinator_that_goes_away(world: World, tmp_
 
 def test_a_described_custodian_is_told_apart_from_one_never_asked() -> None:
     from keyquorum.admin.status.health import custodian_health
-    from keyquorum_core.operators.roster import RosterCustodian
+    from keyquorum_core.operators.roster_entries import RosterCustodian
 
     entry = RosterCustodian.__new__(RosterCustodian)
     object.__setattr__(entry, "id", "ch-1")

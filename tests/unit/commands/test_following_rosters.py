@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.cli import run
-from keyquorum.cluster.profile import load_profile
+from keyquorum.cluster.profile import follow_profile, load_profile
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.roster import Operator, Roster, open_roster, parse_operators, sign_roster
+from keyquorum_core.operators.roster import Roster, open_roster, parse_operators, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from tests.support.client_world import the_world
 
 WORLD = the_world()

@@ -17,7 +17,9 @@ from keyquorum_core.crypto.signing import Identity, peek_type
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import ROSTER_TYPE, ROSTER_TYPE_2, EnrolmentCard, RosterCustodian, make_card
+from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
+from keyquorum_core.operators.roster import ROSTER_TYPE, ROSTER_TYPE_2
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_runtime.tls.certificates import self_signed
 
 pytestmark = pytest.mark.slow

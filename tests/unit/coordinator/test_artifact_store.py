@@ -14,8 +14,9 @@ import pytest
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import artifacts
-from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState, ArtifactStore, Upload, WriteRight
+from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, Upload, WriteRight
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError

@@ -23,7 +23,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.deciding import meets_deciding_sets
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import Operator, Roster
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_core.quorum import Custodian, Quorum
 from tests.support.fakes.fake_custodian import FakeCustodian
 

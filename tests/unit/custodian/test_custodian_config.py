@@ -13,7 +13,7 @@ import pytest
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.operators.roster import open_card
+from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian.config import CustodianConfig, load_config, render_config
 from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.enrolment import initialise

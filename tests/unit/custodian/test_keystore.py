@@ -15,8 +15,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.release.protocol import Leaf
+from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keystore import records, schema
-from keyquorum_custodian.keystore.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keystore.store import Keystore, ReleaseRecord
 from tests.support.scenes.releases_made import release_count
 

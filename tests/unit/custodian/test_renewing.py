@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum_core.backup.file import BackupReader
 from keyquorum_core.errors import Reason
-from keyquorum_core.operators.roster import open_card
+from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TLS_CERTIFICATE, TLS_KEY
 from keyquorum_custodian.keystore.rekey import reseal

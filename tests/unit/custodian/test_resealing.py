@@ -17,8 +17,8 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
+from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keystore.locked import SealedKeystore, peek_scheme
-from keyquorum_custodian.keystore.records import CeremonyRow, EpochRow
 from keyquorum_custodian.keystore.rekey import FOREIGN, SEALED_TABLES, reseal
 from keyquorum_custodian.keystore.sealing.record import Scheme, token_key_of
 from keyquorum_custodian.keystore.sealing.schemes import (

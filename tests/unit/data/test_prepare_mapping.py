@@ -16,7 +16,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keyquorum.cluster.progress import silent
-from keyquorum.prepare.mapping import MAGIC, MappingHeader, read_header, read_mapping
+from keyquorum.data.formats.mapping_header import MAGIC, MappingHeader, read_header
+from keyquorum.prepare.mapping import read_mapping
 from keyquorum.prepare.mapping_writer import MappingWriter
 from keyquorum.prepare.pipeline import Projection
 from keyquorum.prepare.reversal import replace_tokens

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from keyquorum_core.attestation.inventory import HARDWARE, HardwareId, Inventory
 from keyquorum_core.attestation.reference import ReferenceValues
 from keyquorum_core.attestation.roots import AMD_ROOTS
+from keyquorum_core.attestation.sev_snp.bits import PLATFORM_INFO
 from keyquorum_core.attestation.sev_snp.products import Product
-from keyquorum_core.attestation.sev_snp.reference import PLATFORM_INFO
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.operators.bulletin import Bulletin
 from tests.support.vendor import (

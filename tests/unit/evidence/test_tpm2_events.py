@@ -7,13 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from keyquorum_core.attestation.tpm2.event_log import (
-    MAX_EVENT_LOG_BYTES,
-    check_event_log,
-    parse_event_log,
-    replay,
-    secure_boot,
-)
+from keyquorum_core.attestation.formats.tcg_event_log import MAX_EVENT_LOG_BYTES
+from keyquorum_core.attestation.tpm2.event_log import check_event_log, parse_event_log, replay, secure_boot
 from keyquorum_core.attestation.tpm2.structures import HASHES
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from tests.support.machines.soft_tpm import event_log, secure_boot_log, variable

@@ -20,7 +20,7 @@ from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.verifier_keys import VerifierKey
-from keyquorum_core.operators.roster import IndependentWitness
+from keyquorum_core.operators.roster_entries import IndependentWitness
 from keyquorum_runtime.listeners.witness_http import WitnessListener
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.witness_scene import QUORUM

@@ -20,19 +20,9 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.witness_keys import WitnessKeys
-from keyquorum_core.operators.roster import (
-    CARD_TYPE,
-    MAX_COSIGNERS,
-    ROSTER_TYPE,
-    EnrolmentCard,
-    Operator,
-    Roster,
-    RosterCustodian,
-    make_card,
-    open_card,
-    open_roster,
-    sign_roster,
-)
+from keyquorum_core.operators.enrolment import CARD_TYPE, EnrolmentCard, make_card, open_card
+from keyquorum_core.operators.roster import MAX_COSIGNERS, ROSTER_TYPE, Roster, open_roster, sign_roster
+from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 
 NOW = 1_800_000_000
 PEM = "-----BEGIN CERTIFICATE-----\n" + base64.b64encode(b"certificate " * 4).decode() + "\n-----END CERTIFICATE-----\n"

@@ -15,12 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_runtime.tls import pairs
 from keyquorum_runtime.tls.certificates import (
-    DAY,
     CertificateAuthority,
-    TlsIdentity,
-    check_pair,
-    dates_of,
-    dns_name,
     is_authority,
     is_root_of,
     issue_own,
@@ -29,6 +24,7 @@ from keyquorum_runtime.tls.certificates import (
     self_signed,
 )
 from keyquorum_runtime.tls.connections import connector, server_credentials
+from keyquorum_runtime.tls.pairs import DAY, TlsIdentity, check_pair, dates_of, dns_name
 
 NOW = 1_800_000_000
 

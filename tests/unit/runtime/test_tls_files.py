@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_runtime.tls.certificates import DAY, CertificateAuthority, TlsIdentity, dates_of, self_signed
+from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
 from keyquorum_runtime.tls.expiry import expired_peer, expiry_of, warnings
+from keyquorum_runtime.tls.pairs import DAY, TlsIdentity, dates_of
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
 NOW = 1_800_000_000

@@ -5,8 +5,8 @@ import pytest
 from keyquorum.cluster.files.documents import load_document
 from keyquorum.prepare import parse_pipeline
 from keyquorum_admission.manifests import read_manifests
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError
-from keyquorum_runtime.disk.files import parse_toml
 
 
 @pytest.mark.parametrize("load", [load_document, read_manifests])

@@ -9,8 +9,6 @@ import math
 from collections.abc import Mapping, Sequence
 from html import escape
 
-__all__ = ["bars", "columns", "nice_step"]
-
 _WIDTH = 640
 _WIDE = 1080
 _ROW = 30

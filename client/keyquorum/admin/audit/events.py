@@ -6,8 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-__all__ = ["ALARMS", "Event", "EventKind"]
-
 
 class EventKind(StrEnum):
     """The kind of an event. The values are part of the output of ``keyquorum audit watch --json`` and never change."""

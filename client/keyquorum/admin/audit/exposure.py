@@ -16,11 +16,9 @@ from typing import Final
 from keyquorum_core.attestation.identities import SHARED_HOST, identities_in
 from keyquorum_core.attestation.inventory import HARDWARE, HardwareId, Inventory
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.job.service import ANYWHERE
+from keyquorum_core.job.basics import ANYWHERE
 from keyquorum_core.leaves.types import Continuation
 from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
-
-__all__ = ["Exposed", "Releases", "Suspect", "exposure"]
 
 _SKEW: Final = 120  # custodians accept a leaf that is dated this many seconds before the release
 _AT_ONCE: Final = 16

@@ -33,8 +33,6 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
 
-__all__ = ["DRILLED", "LISTED", "REFUSED", "UNREADABLE", "Facts", "Row"]
-
 DRILLED: Final = "drill:"
 """The prefix of the type of a leaf about a canary key."""
 REFUSED: Final = f"refused:{LEAF_TYPE}"

@@ -15,9 +15,7 @@ from keyquorum.admin.audit.summary import Summary
 from keyquorum.admin.report_pages import STYLE, table, time_of
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.operators.roster import Roster
-from keyquorum_runtime.timestamps import utc
-
-__all__ = ["STYLE", "Listing", "Proven", "Scope", "render", "table", "time_of"]
+from keyquorum_core.times import utc
 
 Proven = Mapping[int, Sequence[str]]
 """The inclusion proof of each leaf, by its index: hashes in base64, the leaf's sibling first."""

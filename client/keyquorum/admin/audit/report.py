@@ -28,10 +28,9 @@ from keyquorum.cluster.ledger.trust import Auditor
 from keyquorum.cluster.ledger.verification import QUORUM_SECONDS, Verified, verify_log
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.times import LAST_SECOND
 from keyquorum_runtime.disk.atomic import atomic_file, make_folder, replace_file
-from keyquorum_runtime.timestamps import LAST_SECOND
 
-__all__ = ["Counted", "Report", "count", "make_report"]
 _SHOWN: Final = 300
 """How many leaves of each type the HTML page shows with their proofs. The JSON report contains all."""
 _TITLES: Final = {

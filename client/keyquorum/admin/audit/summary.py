@@ -12,8 +12,6 @@ from keyquorum.admin.audit.facts import DRILLED, REFUSED, UNREADABLE, Facts
 from keyquorum_core.leaves.types import NOTHING, Alarm, Ceremony, Drill, JobDenied, JobSubmitted, Result, Telemetry
 from keyquorum_core.release.protocol import LEAF_TYPE
 
-__all__ = ["NOT_LOGGED", "Summary", "summarise"]
-
 NOT_LOGGED: Final = "not in the log"
 """The classification and the regions of a job whose submission is not in the log."""
 

@@ -30,8 +30,6 @@ from keyquorum_core.ledger.replay import check_growth
 from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
 from keyquorum_core.times import duration
 
-__all__ = ["Monitor", "Watching"]
-
 _SHOWN: Final = 1000
 """How many releases and alarms one round reports one by one. More are only counted, so that memory stays limited."""
 _SLOW: Final = 60

@@ -23,8 +23,6 @@ from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Remembered", "WatchState"]
-
 _VERSION = 1
 
 

@@ -22,8 +22,6 @@ from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.claimed import hint, ignored
 
-__all__ = ["exchange"]
-
 _LOG = logging.getLogger("keyquorum")
 _MAX_WORKERS: Final = 10_000
 _FORGET_AFTER: Final = 30 * 86400

@@ -8,11 +8,10 @@ from typing import Final
 
 from keyquorum_core.encoding.names import check
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.disk.atomic import make_folder
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
-
-__all__ = ["ADDRESSES", "STANDARD", "Folder"]
+from keyquorum_runtime.disk.files import read_bytes
 
 ADDRESSES: Final = {
     "amd": "https://kdsintf.amd.com",

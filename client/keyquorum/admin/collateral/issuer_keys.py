@@ -27,8 +27,6 @@ from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.claimed import ignored
 
-__all__ = ["Delivery", "merged", "refresh_issuer"]
-
 _LOG = logging.getLogger("keyquorum")
 
 

@@ -34,8 +34,6 @@ from keyquorum_protos.v1.collateral_pb2 import CollateralNeeds
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Round"]
-
 _DAY: Final = 86400
 _LASTING: Final = ("amd-key", "amd-chain", "nvidia-rim")
 _LISTS_EVERY: Final = 6 * 3600

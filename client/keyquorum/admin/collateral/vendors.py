@@ -35,8 +35,6 @@ from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
-__all__ = ["Vendors"]
-
 _LEVELS: Final = {"fmc": "fmcSPL", "bootloader": "blSPL", "tee": "teeSPL", "snp": "snpSPL", "microcode": "ucodeSPL"}
 # For each kind: the path, and the header with the issuer's chain.
 _PCS: Final = {

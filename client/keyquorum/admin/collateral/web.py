@@ -16,11 +16,9 @@ from typing import Final
 
 from keyquorum.admin.collateral.folder import Folder
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.times import utc
 from keyquorum_runtime.disk.atomic import replace_file
-from keyquorum_runtime.timestamps import utc
 from keyquorum_runtime.web.blocking import request
-
-__all__ = ["Web"]
 
 _MAX_ANSWER: Final = 1 << 20
 _SECONDS: Final = 30

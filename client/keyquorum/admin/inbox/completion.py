@@ -33,8 +33,6 @@ from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.outlook.serving import awaited_approvals
 
-__all__ = ["CONSENT", "Completion", "KeyStep", "key_steps", "planned_steps"]
-
 CONSENT: Final = "your --yes"
 """What is awaited if a ceremony is due, and the command may not order it."""
 _FOLLOW_SECONDS: Final = 120

@@ -12,8 +12,6 @@ from keyquorum.admin.status.health import KeyHealth
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.survival import survival
 
-__all__ = ["consequences"]
-
 _HAND_OVER: Final = "First hand it over with `keyquorum identity transfer --to NEW_OWNER`"
 _REVOKE: Final = (
     "A grant does not pass to the new owner of the grantee's name. The data's owner first runs `keyquorum grant revoke`"

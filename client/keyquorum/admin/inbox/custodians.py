@@ -25,8 +25,6 @@ from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POL
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["SLOTS", "as_operator", "newest_changes", "newest_roster", "outcomes"]
-
 T = TypeVar("T")
 SLOTS: Final = {
     **{kind: Topic(kind) for kind in (*KINDS, MEMBERS) if kind != "policy"},

@@ -46,15 +46,13 @@ from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
 from keyquorum_core.revocations import Revocations, check_dates
+from keyquorum_core.times import utc
 from keyquorum_runtime.joining.differences import is_showable, key_changes
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.timestamps import utc
 
 if TYPE_CHECKING:
     from keyquorum.admin.inbox.holdings import Holdings
-
-__all__ = ["Inbox", "remember_roster"]
 
 _DAY: Final = 86400
 _ASK_AGAIN_SECONDS: Final = 5

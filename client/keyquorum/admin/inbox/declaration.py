@@ -15,8 +15,6 @@ from keyquorum_core.joining.words import parse_words
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 
-__all__ = ["DEVELOPMENT", "Declaration", "read_declaration"]
-
 DEVELOPMENT: Final = "development"
 _WHAT: Final = "cluster.yaml"
 

@@ -8,8 +8,6 @@ from dataclasses import asdict, dataclass
 from keyquorum.data.uses import some_of
 from keyquorum_core.errors import printable
 
-__all__ = ["Consequence", "in_lines"]
-
 
 @dataclass(frozen=True, slots=True)
 class Consequence:

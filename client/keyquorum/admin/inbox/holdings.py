@@ -30,8 +30,6 @@ from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.rpc.claimed import shown
 
-__all__ = ["Holding", "Holdings", "collect", "holds_of", "status_now"]
-
 
 @dataclass(frozen=True, slots=True)
 class Holding:

@@ -18,8 +18,6 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.joining.differences import NOT_SHOWABLE, REVOCABLE, differences, removals, revoked_notes
 
-__all__ = ["MAX_SKIP", "REQUEST", "Item", "OperatorView"]
-
 State = Literal["waiting", "postponed", "refused", "signed", "superseded", "complete"]
 REQUEST: Final = "certificate-request"
 MAX_SKIP: Final = 1000

@@ -6,9 +6,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.cluster.files.keyfiles import PublicKeys, create_keys, unlock
-from keyquorum.cluster.profile import ROSTERS, load_profile
+from keyquorum.cluster.profile import ROSTERS, follow_profile, load_profile
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.register import Register
 from keyquorum_core.operators.roster import MAX_ROSTER, peek_roster
@@ -18,8 +17,6 @@ from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import follow_move
-
-__all__ = ["begin", "catch_up", "key_file", "register_of", "require_not_removed", "update_profile"]
 
 
 def key_file(profile: Path, role: str, name: str) -> Path:

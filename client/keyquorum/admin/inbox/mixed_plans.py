@@ -12,8 +12,6 @@ from typing import Final
 
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, Document, listed_owners
 
-__all__ = ["mixed_warning"]
-
 _NAMES: Final = {
     CUSTODIANS_POLICY: "the policy",
     "reference-values": "the reference values",

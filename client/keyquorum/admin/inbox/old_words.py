@@ -16,8 +16,6 @@ from keyquorum_core.operators.enrolment import open_card
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.joining.differences import names_keys_of
 
-__all__ = ["EARLY", "without_replaced"]
-
 EARLY: Final = 300
 """A plan's documents are valid from this many seconds before they are made, because clocks differ."""
 _LOG = logging.getLogger("keyquorum")

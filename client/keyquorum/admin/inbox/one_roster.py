@@ -14,8 +14,6 @@ from keyquorum_core.joining.register import Register
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["require_first_of_version", "require_open_at_custodians", "require_open_version", "second_roster"]
-
 
 def require_first_of_version(profile: Path, roster: Roster, signers: Collection[PublicIdentity]) -> None:
     """Checks ``roster`` with the profile and its inbox, if they exist. It needs no network.

@@ -11,8 +11,6 @@ from keyquorum.admin.inbox.items import OperatorView
 from keyquorum_core.joining.documents import CEREMONY, Document
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["note_signed", "warn_of_lost_proposals"]
-
 _NOTE: Final = "signed"
 """By slot: the digest and title of the last document that this operator has signed, until it is complete."""
 _LOG = logging.getLogger("keyquorum")

@@ -32,15 +32,14 @@ from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_core.operators.roster import Operator, Roster, sign_roster
+from keyquorum_core.operators.roster import Roster, sign_roster
+from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_core.policy.bundle import MAX_NAMED, PolicyBundle
 from keyquorum_core.policy.spelling import denied_by_policies, require_matchable
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.workloads import without_unsupported_keys
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.differences import names_keys_of
-
-__all__ = ["plan"]
 
 _IN_ROSTER: Final = ("custodian", "operator")
 _YEAR: Final = 365 * 86400

@@ -25,8 +25,6 @@ from keyquorum_core.policy.requests import Situation
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations
 
-__all__ = ["SLOTS", "Rules"]
-
 T = TypeVar("T")
 _LISTS: Final = {"export": EXPORT, "sanctions": SANCTIONS}
 _READ_BY_POLICIES: Final = (CUSTODIANS_POLICY, EXPORT.name, SANCTIONS.name)

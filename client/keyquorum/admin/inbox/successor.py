@@ -28,8 +28,6 @@ from keyquorum_runtime.joining.moving import with_member
 from keyquorum_runtime.joining.roster_reports import RosterReport, conflict, find_conflict, reports_among
 from keyquorum_runtime.joining.successor import Successor, is_coordinator
 
-__all__ = ["Admission", "documents_for", "point_profile", "renew_profile", "with_words"]
-
 _CUSTODIANS_MUST_JOIN: Final = "the custodians' admins must run `keyquorum-custodian join` with the link"
 _DAY: Final = 86400
 _YEAR: Final = 365 * _DAY

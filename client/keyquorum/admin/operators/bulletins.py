@@ -27,8 +27,6 @@ from keyquorum_core.operators.bulletin import (
 )
 from keyquorum_core.revocations import Revocations, check_dates, require_revocable
 
-__all__ = ["KINDS", "Trusted", "cosign", "kind_named", "make", "read_as", "renew"]
-
 T = TypeVar("T")
 _VERSIONS_A_SECOND: Final = 1_000_000
 

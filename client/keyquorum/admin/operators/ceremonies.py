@@ -46,8 +46,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
-__all__ = ["Ceremonies", "CeremonyRecord", "Ended", "approval_step", "ceremony_record"]
-
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
 _ID = re.compile("[0-9a-f]{32}")
 _PAGE = 50

@@ -8,14 +8,13 @@ from dataclasses import dataclass, replace
 
 from keyquorum.cluster.connection import Connection
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.roster import Roster, open_card
+from keyquorum_core.operators.enrolment import open_card
+from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 from keyquorum_runtime.tls.certificates import (
     AUTHORITY_DAYS,
-    DAY,
     RENEW_BEFORE,
-    dates_of,
     is_authority,
     is_later,
     is_root_of,
@@ -23,8 +22,7 @@ from keyquorum_runtime.tls.certificates import (
     same_names,
     same_subject,
 )
-
-__all__ = ["CertificateOffers", "fetch_offers"]
+from keyquorum_runtime.tls.pairs import DAY, dates_of
 
 
 @dataclass(frozen=True, slots=True)

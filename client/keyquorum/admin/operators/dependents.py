@@ -7,12 +7,10 @@ from dataclasses import asdict, dataclass
 
 from keyquorum.cluster.connection import Connection
 from keyquorum_core.encoding.names import KEY_ID
+from keyquorum_core.times import LAST_SECOND, utc
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_runtime.rpc.claimed import shown
-from keyquorum_runtime.timestamps import LAST_SECOND, utc
-
-__all__ = ["Dependent", "list_dependents", "next_steps"]
 
 
 @dataclass(frozen=True, slots=True)

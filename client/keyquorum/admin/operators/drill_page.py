@@ -12,8 +12,6 @@ from typing import Final
 from keyquorum.admin.report_pages import STYLE, table, time_of
 from keyquorum_core.drill_report import ABOUT, FULL, KINDS, DrillOutcome, DrillReport, Part
 
-__all__ = ["render"]
-
 _KINDS: Final = {
     DrillOutcome.PASSED: "good",
     DrillOutcome.FAILED: "bad",

@@ -32,8 +32,6 @@ from keyquorum_core.revocations import Revocation
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_runtime.rpc.claimed import shown, to_verify
 
-__all__ = ["DrillKind", "DrillRun", "DrillState", "Drills", "FinishedDrill", "MomentCallback", "find_in_ledger"]
-
 MomentCallback = Callable[[Moment], None]
 _RUN_SECONDS: Final = 3600.0
 _REVOKED_FOR: Final = 365 * 86400

@@ -11,8 +11,6 @@ import grpc.aio
 
 from keyquorum.cluster.connection import PATIENCE_SECONDS, Connection
 
-__all__ = ["follow"]
-
 T = TypeVar("T")
 _LOG = logging.getLogger("keyquorum")
 _AWAY_SECONDS: Final = 300

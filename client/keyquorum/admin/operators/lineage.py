@@ -18,8 +18,6 @@ from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["NO_LINEAGE", "Lineage", "find_lineage", "is_too_late", "on_its_way", "own_roster"]
-
 _ENTERS_WITHIN: Final = 900
 
 

@@ -10,8 +10,6 @@ from keyquorum_core.crypto.signing import Identity, merge, peek_payload, peek_ty
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
 
-__all__ = ["cosign_order", "is_order", "peek_order", "signers_of"]
-
 
 def is_order(envelope: bytes) -> bool:
     """Whether a signed document is an order. Raises :class:`MalformedError` if it is not a signed document."""

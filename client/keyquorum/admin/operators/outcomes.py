@@ -25,8 +25,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
 
-__all__ = ["NewEpoch", "Outcomes"]
-
 _EARLY_SECONDS = 10.0
 _CANCELLED_ANYWAY = (
     "The ledger has cancelled the ceremony anyway, so it can no longer create or erase an epoch. Check the key with"

@@ -35,19 +35,6 @@ from keyquorum_core.policy.policies import MAX_TEXT, PolicySet, load_policies
 from keyquorum_core.policy.spelling import denied_by_policies, normalise_list, require_matchable
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = [
-    "BUNDLE",
-    "SETS",
-    "Source",
-    "compile_set",
-    "load_controls",
-    "load_scenarios",
-    "load_source",
-    "set_scenarios",
-    "sign_list",
-    "sign_policy",
-]
-
 SETS = ("export-controlled", "research-open", "residency-eu")
 BUNDLE = BulletinKind(POLICY_KIND, lambda bulletin: PolicyBundle.read(bulletin.body))
 """A policy bundle for any custodian or the coordinator."""

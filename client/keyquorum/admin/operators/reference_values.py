@@ -16,8 +16,6 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["add_snp", "add_tdx", "add_tpm"]
-
 _NOT_SET = "00" * 48
 
 

@@ -9,8 +9,6 @@ from typing import Final
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE, RELEASES, Roster
 
-__all__ = ["older_nodes", "oldest_release_after"]
-
 _FIRST: Final = "0.1"
 """A roster that permits the first release names no oldest one."""
 

@@ -31,20 +31,6 @@ from keyquorum_core.revocations import changes as changed_entries
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = [
-    "CustodianHas",
-    "HeldRevocations",
-    "RevocationLists",
-    "body_after_void",
-    "document_in",
-    "fetch",
-    "hand_over",
-    "open_revocations",
-    "reported",
-    "revocation_lists",
-    "successor",
-]
-
 _LOG = logging.getLogger("keyquorum")
 _TOPIC = Topic(REVOCATIONS.name)
 _SIGN_AGAIN = "run `keyquorum cluster apply`, and have the operators run `keyquorum sign`"

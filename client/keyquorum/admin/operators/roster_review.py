@@ -13,18 +13,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.joining.differences import certificate_facts, changes
-
-__all__ = [
-    "certificate_facts",
-    "changes",
-    "check_current",
-    "find_previous",
-    "missing_signatures",
-    "own_previous",
-    "read_previous",
-    "signers_among",
-]
 
 
 def read_previous(roster: Roster, file: Path) -> Roster:

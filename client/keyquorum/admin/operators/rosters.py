@@ -7,36 +7,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from keyquorum.admin.operators.releases import oldest_release_after
-from keyquorum.cluster.profile import follow_profile, pins_of
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.encoding.strict_json import kind_of
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.ledger.verifier_keys import VerifierKey
-from keyquorum_core.operators.roster import (
-    MAX_ROSTER,
-    IndependentWitness,
-    Operator,
-    Roster,
-    open_card,
-    operators_file,
-    peek_roster,
-    sign_roster,
-)
+from keyquorum_core.operators.enrolment import open_card
+from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster, sign_roster
+from keyquorum_core.operators.roster_entries import IndependentWitness, Operator
 from keyquorum_runtime.disk.files import read_bytes
-
-__all__ = [
-    "SignedRoster",
-    "assemble_roster",
-    "change_roster",
-    "cosign_roster",
-    "follow_profile",
-    "join_signatures",
-    "operators_file",
-    "parse_witness",
-    "pins_of",
-    "rule_of",
-]
 
 
 @dataclass(frozen=True, slots=True)

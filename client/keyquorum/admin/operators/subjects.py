@@ -24,18 +24,6 @@ from keyquorum_core.subjects import MAX_FOUND, MAX_TEXT, Known, find, is_beginni
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, part, shown, to_verify
 
-__all__ = [
-    "claimed_owners",
-    "identity_with",
-    "known_here",
-    "require_exact",
-    "resolve",
-    "stated_owners",
-    "typed",
-    "unambiguous",
-    "unverified",
-]
-
 _LOG = logging.getLogger("keyquorum")
 
 

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 
-__all__ = ["BackupHealth", "backup_health"]
-
 
 @dataclass(frozen=True, slots=True)
 class BackupHealth:

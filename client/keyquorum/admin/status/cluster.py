@@ -15,7 +15,7 @@ from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.backups import BackupHealth, backup_health
 from keyquorum.admin.status.clocks import clock_findings
 from keyquorum.admin.status.ends import calendar_of
-from keyquorum.admin.status.findings import Finding, find, outlook_findings, stock_findings
+from keyquorum.admin.status.findings import find, outlook_findings, stock_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
 from keyquorum.admin.status.keys import import_is_due, known_to_have_ended, unconfirmed_older
 from keyquorum.admin.status.prospects import Judged, ask, judge
@@ -36,6 +36,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.joining.roster_reports import conflict
 from keyquorum_runtime.outlook.calendar import MAX_DELEGATION_ENDS, CalendarEntry, of_expiry, of_roster
 from keyquorum_runtime.outlook.findings import (
+    Finding,
     State,
     admission_findings,
     prospect_findings,
@@ -50,8 +51,6 @@ from keyquorum_runtime.outlook.storage import StorageFaults
 from keyquorum_runtime.rpc.claimed import as_claimed, shown
 from keyquorum_runtime.tls.expiry import Expiry, own_expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
-
-__all__ = ["ClusterStatus", "cluster_status"]
 
 _MAX_CEREMONIES = 10_000
 _NOT_PROMISED = (

@@ -9,8 +9,6 @@ from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.outlook.calendar import CalendarEntry, in_order, joined, of_epochs, of_roster
 
-__all__ = ["calendar_of"]
-
 
 def calendar_of(
     roster: Roster, custodians: Sequence[CustodianHealth], keys: Sequence[KeyHealth], more: Iterable[CalendarEntry] = ()

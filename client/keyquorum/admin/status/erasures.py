@@ -6,11 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from keyquorum.admin.operators.dependents import Dependent, next_steps
-from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import KeyHealth
-from keyquorum_runtime.timestamps import LAST_SECOND, utc
-
-__all__ = ["erasure_findings", "erasure_warning"]
+from keyquorum_core.times import LAST_SECOND, utc
+from keyquorum_runtime.outlook.findings import Finding
 
 _SOON: Final = 7 * 86400
 _LATE: Final = 86400

@@ -19,6 +19,7 @@ from keyquorum.data.small.stock import Level
 from keyquorum_core.agreement import confirms
 from keyquorum_core.operators.previous_rules import PreviousRule
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.times import duration, utc
 from keyquorum_runtime.joining.roster_reports import conflict
 from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.outlook.findings import (
@@ -29,10 +30,7 @@ from keyquorum_runtime.outlook.findings import (
     outage,
     previous_rule_finding,
 )
-from keyquorum_runtime.timestamps import duration, utc
 from keyquorum_runtime.tls.expiry import Expiry
-
-__all__ = ["Finding", "find", "idle_findings", "key_findings", "outlook_findings", "stock_findings"]
 
 _LEDGER_WARNING = 300  # by default, custodians stop releasing keys when a quorum's cosignatures are 600 s old
 _ROTATION_WARNING = 3600

@@ -8,22 +8,12 @@ from dataclasses import asdict, dataclass, field, replace
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.roster import RosterCustodian
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.survival import Survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.outlook.serving import PAUSED, backup_lacks, in_words, is_in_backup, why_not_serving
-
-__all__ = [
-    "CustodianHealth",
-    "Drill",
-    "KeyHealth",
-    "LedgerHealth",
-    "OperatorRecovery",
-    "RosterHealth",
-    "custodian_health",
-]
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import CustodianHealth
 from keyquorum.cluster.changes import Changes
 from keyquorum_core.subjects import INEFFECTIVE_SUBJECT, INEFFECTIVE_WARNING
-
-__all__ = ["entry_findings"]
+from keyquorum_runtime.outlook.findings import Finding
 
 
 async def entry_findings(changes: Changes, custodians: Iterable[CustodianHealth]) -> list[Finding]:

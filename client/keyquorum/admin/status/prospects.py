@@ -19,8 +19,6 @@ from keyquorum_runtime.outlook.prospects import Circumstances, Outlooks, Prospec
 from keyquorum_runtime.outlook.storage import StorageFaults
 from keyquorum_runtime.outlook.subjects import MAX_CLASSIFICATIONS
 
-__all__ = ["Judged", "ask", "judge"]
-
 _PATIENCE_SECONDS: Final = 20.0
 _FEW_VERDICTS: Final = 500
 """So many verdicts take the custodians about a second."""

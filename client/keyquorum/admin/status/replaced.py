@@ -9,12 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum.data.uses import some_of
 from keyquorum_core.operators.roster import Roster
-
-__all__ = ["replaced_findings", "with_replaced"]
+from keyquorum_runtime.outlook.findings import Finding
 
 
 def with_replaced(keys: Iterable[KeyHealth], present: Roster, earlier: Mapping[str, Roster]) -> list[KeyHealth]:

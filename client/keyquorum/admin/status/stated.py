@@ -7,10 +7,8 @@ from dataclasses import replace
 
 from keyquorum.admin.status.health import CustodianHealth, custodian_health
 from keyquorum.cluster.held_epochs import HeldEpochs
-from keyquorum_core.operators.roster import RosterCustodian
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-
-__all__ = ["Stated"]
 
 
 class Stated(HeldEpochs):

@@ -20,8 +20,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 
-__all__ = ["VerifiedEpochs"]
-
 _LOG = logging.getLogger("keyquorum")
 _FORMAT: Final = 1
 _TUPLES: Final = ("custodians", "absent", "stale")

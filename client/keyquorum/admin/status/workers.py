@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 
-from keyquorum.admin.status.findings import Finding
 from keyquorum.cluster.connection import Connection
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.times import utc
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.outlook.findings import Finding
 from keyquorum_runtime.rpc.claimed import shown
 from keyquorum_runtime.rpc.errors import from_status
-from keyquorum_runtime.timestamps import utc
-
-__all__ = ["WorkerHealth", "WorkerInfo", "list_workers", "worker_findings", "workers_health"]
 
 _MAX_WORKERS = 100
 _MAX_LISTED = 20_000

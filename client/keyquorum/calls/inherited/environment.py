@@ -13,8 +13,6 @@ from collections.abc import Collection, Mapping
 from types import CodeType
 from typing import Any, Final
 
-__all__ = ["names_read_by", "warn_of_missing"]
-
 _LOG = logging.getLogger("keyquorum")
 _OF_EVERY_JOB: Final = ("HOME", "LANG", "PATH", "TMPDIR")
 _LOOKUPS: Final = ("environ", "getenv")

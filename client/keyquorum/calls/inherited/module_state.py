@@ -15,8 +15,6 @@ from typing import Any, Final
 
 import cloudpickle
 
-__all__ = ["InitialValues"]
-
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _FILLING_METHODS: Final = ("add", "append", "extend", "insert", "setdefault")
 _EMPTY: Final[tuple[object, ...]] = ([], {}, set())

@@ -8,8 +8,6 @@ from typing import Final
 
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 
-__all__ = ["cause_of", "explain", "remedy_for"]
-
 _LIMITS: Final = {"out-of-memory": "memory_mib", "timeout": "wall_seconds", "output-too-large": "output_mib"}
 _SHELL_SIGNALS: Final = 128
 """A process reports the signal that has ended its child as this number plus the signal's."""

@@ -11,8 +11,6 @@ from typing import Any, Final
 
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["Budget", "check_opcodes"]
-
 _FREE_BYTES: Final = 1 << 30
 _GROWTH: Final = 32
 """A byte of an honest pickle can become a pointer, which a few nested forms each copy once."""

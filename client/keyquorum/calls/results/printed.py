@@ -12,8 +12,6 @@ from typing import Final
 from keyquorum.cluster.arguments import wrong
 from keyquorum_core.errors import printable
 
-__all__ = ["Printer", "remove_escapes", "shows_output"]
-
 _COLOURS_AND_MOVES: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 _CONTROLS: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _SHOWN_MEMBERS: Final = ("strerror", "msg", "text", "filename", "reason", "encoding")

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum_core.ledger.log_trust import LogTrust
 
-__all__ = ["report", "watch"]
-
 
 _ALARM, _UNCHECKED = 1, 3
 

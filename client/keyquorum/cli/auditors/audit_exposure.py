@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from keyquorum_core.attestation.inventory import Inventory
     from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 
-__all__ = ["exposure"]
-
 _INCOMPLETE = 3
 
 

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.ledger.verification import Verified
     from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 
-__all__ = ["checkpoint", "export", "prove", "verify"]
-
 
 MaxAgeOption = Annotated[
     int | None,

@@ -19,8 +19,6 @@ from keyquorum_runtime.extras import needs_extra
 if TYPE_CHECKING:
     from keyquorum.cluster.ledger.own_witness import OwnWitness
 
-__all__ = ["create", "serve"]
-
 
 def create(
     name: Annotated[

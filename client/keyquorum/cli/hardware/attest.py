@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-__all__ = ["verify"]
-
 TYPES = ("sev-snp", "tdx", "tpm2", "nvidia-gpu", "nvidia-switch", "nitro", "az-snp-vtpm", "az-tdx-vtpm")
 _MAX_FILE = 16 << 20
 _MAX_NITRO = 64 << 10

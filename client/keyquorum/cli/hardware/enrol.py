@@ -19,8 +19,6 @@ from keyquorum.cli.ui import output
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.times import duration
 
-__all__ = ["challenge", "confirm", "google"]
-
 
 def challenge(
     candidate: Annotated[Path, typer.Argument(help="File with the output of `keyquorum-worker tpm enrol`.")],

@@ -13,18 +13,6 @@ from keyquorum_core.errors import Reason, RefusedError
 if TYPE_CHECKING:
     from keyquorum_core.offline.measure.sev_snp import DirectBoot
 
-__all__ = [
-    "IntoOption",
-    "NameOption",
-    "RuntimeLogOption",
-    "measured_roles",
-    "read_logs",
-    "roles_for_entry",
-    "snp",
-    "tdx",
-    "tpm",
-]
-
 _MAX_FIRMWARE = 64 << 20
 _MAX_FILE = 1 << 30
 

@@ -10,8 +10,6 @@ import typer
 from keyquorum.cli.hardware.measure import IntoOption, NameOption, measured_roles, roles_for_entry
 from keyquorum.cli.ui import output
 
-__all__ = ["disk"]
-
 _MAX_PROGRAM = 1 << 30
 _ACCEPTED = (2, 4, 9)  # they cover all that PCR 11 and 12 do, and a direct boot has them too
 

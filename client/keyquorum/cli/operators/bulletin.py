@@ -17,22 +17,6 @@ if TYPE_CHECKING:
     from keyquorum.admin.operators.lineage import Lineage
     from keyquorum_core.operators.bulletin import Bulletin
 
-__all__ = [
-    "KeysOption",
-    "OutOption",
-    "ReplacesOption",
-    "RosterOption",
-    "create",
-    "lineage_of",
-    "note_predecessor",
-    "note_unknown_origin",
-    "renew",
-    "show",
-    "show_bulletin",
-    "show_order",
-    "trusted",
-]
-
 
 KeysOption = Annotated[
     list[Path],

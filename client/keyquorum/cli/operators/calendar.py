@@ -10,13 +10,11 @@ import typer
 
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.cli.ui import output
+from keyquorum_core.times import moment, span
 from keyquorum_runtime.outlook.calendar import CalendarEntry, in_order
-from keyquorum_runtime.timestamps import moment, span
 
 if TYPE_CHECKING:
     from keyquorum.sync import Client
-
-__all__ = ["calendar"]
 
 
 def calendar(

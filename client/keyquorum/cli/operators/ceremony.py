@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from keyquorum.sync import Client
     from keyquorum_core.ceremony.key_policy import KeyPolicy
 
-__all__ = ["cancel", "ceremonies", "destroy", "repair", "rotate", "send"]
-
 _OperatorKeys = Annotated[
     list[Path] | None,
     typer.Option(

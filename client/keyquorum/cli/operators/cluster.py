@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from keyquorum.admin.status.cluster import ClusterStatus
     from keyquorum.sync import Client
 
-__all__ = ["Look", "status"]
-
 
 def status(
     watch: Annotated[

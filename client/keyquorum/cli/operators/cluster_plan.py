@@ -36,8 +36,6 @@ if TYPE_CHECKING:
     from keyquorum_core.joining.documents import Document
     from keyquorum_core.operators.roster import Roster
 
-__all__ = ["apply", "plan"]
-
 _SCRIPT_SECONDS = 60
 _IN_FILE = ("policy", "reference-values", "inventory", "issuers", "members")
 _File = Annotated[Path, typer.Argument(help="The cluster's description.")]
@@ -232,7 +230,7 @@ def _unchanged(
     roster. None if there are none, or if the ledger decides nothing."""
     from keyquorum.admin.inbox.custodians import SLOTS
     from keyquorum.cluster.report import Needs, not_known, weakest
-    from keyquorum_runtime.timestamps import utc
+    from keyquorum_core.times import utc
 
     if not (view.register.roster and view.register.roster.cluster_id):
         return None

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from keyquorum.admin.collateral.refresh import Round
     from keyquorum_core.crypto.signing import Identity
 
-__all__ = ["deliver", "issuer", "refresh"]
-
 
 FolderArgument = Annotated[
     Path, typer.Argument(metavar="FOLDER", help="The folder with signer.json. Files are kept there.")

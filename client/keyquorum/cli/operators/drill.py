@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from keyquorum.sync import Client
     from keyquorum_core.drill_report import DrillReport, Moment, Part
 
-__all__ = ["cancel", "list_drills", "prepare", "run", "show"]
-
 
 _Key = Annotated[str, typer.Option(help="Id of the canary key.")]
 _OutFolder = Annotated[

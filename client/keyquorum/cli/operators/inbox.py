@@ -20,18 +20,6 @@ if TYPE_CHECKING:
     from keyquorum_core.changes.agreement import Confirmation
     from keyquorum_runtime.joining.successor import Successor
 
-__all__ = [
-    "ProfileOption",
-    "facts_of",
-    "inbox_of",
-    "join",
-    "outcome_facts",
-    "outcomes_of",
-    "show_changes",
-    "show_state",
-    "sign",
-]
-
 _DECISION_SECONDS = 10
 
 ProfileOption = Annotated[

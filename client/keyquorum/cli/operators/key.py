@@ -25,21 +25,6 @@ if TYPE_CHECKING:
     from keyquorum_core.ceremony.key_policy import KeyPolicy
     from keyquorum_core.quorum import Quorum
 
-__all__ = [
-    "KeyArgument",
-    "backups_of",
-    "create",
-    "dependents_of",
-    "erasures_under_way",
-    "list_keys",
-    "policy_rows",
-    "show",
-    "show_ceremonies",
-    "show_epoch",
-    "show_record",
-    "warn_of_erasure",
-]
-
 
 _LEASE = "1h"
 _REATTEST = "30m"

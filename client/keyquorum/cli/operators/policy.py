@@ -18,18 +18,6 @@ if TYPE_CHECKING:
     from keyquorum_core.offline.policy.scenarios import Scenario
     from keyquorum_core.policy.explain import Explanation
 
-__all__ = [
-    "analyze",
-    "check",
-    "controls_compile",
-    "controls_list",
-    "controls_show",
-    "explain",
-    "run_scenarios",
-    "sign",
-    "sign_list",
-]
-
 
 _Policies = Annotated[
     str,

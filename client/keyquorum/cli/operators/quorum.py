@@ -16,8 +16,6 @@ from keyquorum_runtime.terminal.wrapping import echo
 if TYPE_CHECKING:
     from keyquorum_core.deciding import Decisions
 
-__all__ = ["explain", "show_limits"]
-
 _ANY_COUNTRY = "CH"
 """Stands in for unknown jurisdictions, and is never shown."""
 

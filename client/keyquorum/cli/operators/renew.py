@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from keyquorum.sync import Client
     from keyquorum_core.operators.roster import Roster
 
-__all__ = ["renew"]
-
 _LOOK_SECONDS = 2.0
 
 
@@ -69,9 +67,8 @@ def renew(
     If the roster needs several operators, they run the command one after the other, each with the roster file from the
     previous one. Exit status 1 if a rotation failed.
     """
-    from keyquorum.admin.operators.rosters import follow_profile
     from keyquorum.admin.renewal import missing_signatures, new_since, open_change, require_new
-    from keyquorum.cluster.profile import load_profile
+    from keyquorum.cluster.profile import follow_profile, load_profile
     from keyquorum.sync import connect
     from keyquorum_runtime.disk.files import read_bytes
 

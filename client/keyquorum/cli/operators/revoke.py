@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from keyquorum_core.operators.bulletin import Bulletin
     from keyquorum_core.revocations import Revocations
 
-__all__ = ["hardware", "job", "measurement", "owner", "policy", "revoke_job", "roster", "send", "show", "worker"]
-
 
 _SUBJECTS: Final = {
     "job": ("JOB", "a job.", "The job's id."),

@@ -18,19 +18,6 @@ if TYPE_CHECKING:
     from keyquorum_core.crypto.signing import PublicIdentity
     from keyquorum_core.operators.roster import Roster
 
-__all__ = [
-    "WitnessOption",
-    "WitnessesNeededOption",
-    "ask_for_signatures",
-    "create",
-    "further_operators",
-    "show",
-    "show_roster",
-    "show_unfinished",
-    "warn_of_lost_holders",
-    "warn_of_older_nodes",
-]
-
 
 WitnessOption = Annotated[
     list[str] | None,
@@ -86,9 +73,10 @@ def create(
     as_json: output.JsonOption = False,
 ) -> None:
     """Create and sign the first roster of a cluster."""
-    from keyquorum.admin.operators.rosters import assemble_roster, operators_file, parse_witness, rule_of
+    from keyquorum.admin.operators.rosters import assemble_roster, parse_witness, rule_of
     from keyquorum.cluster.files.documents import load_document
     from keyquorum.cluster.files.keyfiles import unlock, write_new
+    from keyquorum_core.operators.roster import operators_file
     from keyquorum_runtime.disk.files import read_bytes
 
     ask = output.passphrase_source(passphrase_file)
@@ -239,10 +227,10 @@ def further_operators(known: dict[str, PublicIdentity], files: Iterable[Path]) -
 def show_roster(roster: Roster, signed: list[str] | None, as_json: bool, before: Roster | None = None) -> None:
     """Prints a roster, and its changes since ``before``. ``signed`` names the operators whose signatures were verified;
     None: none were."""
-    from keyquorum.admin.operators.roster_review import certificate_facts, changes
     from keyquorum.cli.operators.quorum import show_limits
     from keyquorum_core.deciding import decisions
     from keyquorum_core.operators.roster import MAX_COSIGNERS
+    from keyquorum_runtime.joining.differences import certificate_facts, changes
 
     quorum = roster.quorum_of()
     decided = decisions(quorum, cosigners=MAX_COSIGNERS)

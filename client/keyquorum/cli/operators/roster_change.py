@@ -22,8 +22,6 @@ from keyquorum.cli.ui.lists import by_name
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_runtime.terminal.durations import expires_option
 
-__all__ = ["change", "follow", "merge"]
-
 _Signers = Annotated[list[Path], typer.Option(help="Private key file of an operator who signs. Repeatable.")]
 _Out = Annotated[Path, typer.Option(help="File for the signed roster. It must not exist yet.")]
 
@@ -96,7 +94,8 @@ def change(
     from keyquorum.admin.operators.rosters import change_roster, parse_witness, rule_of
     from keyquorum.cluster.files.documents import load_document
     from keyquorum.cluster.files.keyfiles import unlock, write_new
-    from keyquorum_core.operators.roster import open_card, peek_roster
+    from keyquorum_core.operators.enrolment import open_card
+    from keyquorum_core.operators.roster import peek_roster
     from keyquorum_runtime.disk.files import read_bytes
 
     if not all("=" in each for each in address or ()):
@@ -227,9 +226,8 @@ def follow(
     If the previous operators have lost their keys, a commit quorum of custodians can sign in their place. Custodians do
     not need this command, because they verify a new roster.json themselves.
     """
-    from keyquorum.admin.operators.rosters import follow_profile, pins_of
     from keyquorum.cluster.files.keyfiles import write_new
-    from keyquorum.cluster.profile import leave_lost_roster, load_profile
+    from keyquorum.cluster.profile import follow_profile, leave_lost_roster, load_profile, pins_of
     from keyquorum_core.operators.roster import peek_roster
     from keyquorum_core.operators.succession import approved_by, signed_by
     from keyquorum_core.operators.succession import follow as follow_chain

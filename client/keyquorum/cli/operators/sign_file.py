@@ -11,8 +11,6 @@ from keyquorum.cli.operators.bulletin import KeysOption, OutOption, show_bulleti
 from keyquorum.cli.operators.roster import ask_for_signatures, show_roster, show_unfinished, warn_of_lost_holders
 from keyquorum.cli.ui import output
 
-__all__ = ["cosign", "sign_file"]
-
 
 def sign_file(
     file: Path, keys: list[Path], out: Path | None, passphrase_file: Path | None, *, ask: bool, as_json: bool
@@ -81,9 +79,10 @@ def _is_bulletin(envelope: bytes) -> bool:
 
 def _show(envelope: bytes, keys: list[Path]) -> None:
     from keyquorum.admin.operators.orders import is_order
-    from keyquorum.admin.operators.roster_review import changes, own_previous
+    from keyquorum.admin.operators.roster_review import own_previous
     from keyquorum_core.operators.bulletin import peek_bulletin
     from keyquorum_core.operators.roster import peek_roster
+    from keyquorum_runtime.joining.differences import changes
 
     if is_order(envelope):
         show_order(envelope, None, as_json=False)

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from keyquorum.admin.transfers import TransferRecord
     from keyquorum.sync import Client
 
-__all__ = ["accept", "cancel", "send", "show", "transfer"]
-
 _Owner = Annotated[
     str | None,
     typer.Option(metavar="NAME", help="For operators: the owner who has left. Default: yourself.", show_default=False),

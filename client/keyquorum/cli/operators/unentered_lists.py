@@ -20,9 +20,7 @@ from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS, Revocation, Revocations
-from keyquorum_runtime.timestamps import moment
-
-__all__ = ["can_follow", "newest_held", "own_revocations", "review", "show_left_out", "unentered"]
+from keyquorum_core.times import moment
 
 
 def unentered(present: HeldRevocations, view: OperatorView | None, roster: Roster) -> list[Bulletin]:

@@ -10,8 +10,6 @@ import typer
 from keyquorum.cli.owners.secret import ClassificationOption, ExportOption
 from keyquorum.cli.ui import output, shorthand
 
-__all__ = ["identity", "recipient"]
-
 
 def recipient(
     classification: ClassificationOption,

@@ -13,8 +13,6 @@ from keyquorum.cli.ui import output
 if TYPE_CHECKING:
     from keyquorum.jobs.approvals.requests import ApprovalRecord
 
-__all__ = ["ask", "decide", "list_requests"]
-
 
 def ask(
     to: Annotated[list[str], typer.Option(help="The people to ask, with commas between them. Repeatable.")],

@@ -15,8 +15,6 @@ from keyquorum_runtime.extras import needs_extra
 if TYPE_CHECKING:
     from keyquorum.cluster.files.keyfiles import PassphraseSource
 
-__all__ = ["console"]
-
 
 def console(
     port: Annotated[

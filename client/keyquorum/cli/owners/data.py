@@ -15,8 +15,6 @@ from keyquorum_core.errors import KeyquorumError
 if TYPE_CHECKING:
     from keyquorum.data.file import DataFile
 
-__all__ = ["confirm", "decrypt", "encrypt", "rewrap", "show"]
-
 
 OutArgument = Annotated[Path, typer.Argument(metavar="OUT", help="A new file to write, or - for standard output.")]
 DataArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A data set from 'seal' or 'data encrypt'.")]

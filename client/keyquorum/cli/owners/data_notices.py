@@ -17,8 +17,6 @@ from keyquorum_runtime.terminal.durations import seconds_until
 if TYPE_CHECKING:
     from keyquorum.sync import Client
 
-__all__ = ["deregister", "postpone", "register"]
-
 _Files = Annotated[
     list[Path] | None,
     typer.Argument(metavar="[FILE]...", help="Encrypted files, token mappings, or .kqage files.", show_default=False),

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from keyquorum.data.store import DataSet
     from keyquorum.sync import Client
 
-__all__ = ["is_stored", "list_data_sets", "pull", "push", "remove", "rewrap_stored", "show_data_set"]
-
 
 _Name = Annotated[str, typer.Argument(metavar="NAME", help="The data set's name or digest.")]
 _Connections = Annotated[int, typer.Option(min=1, max=64, help="How many blocks of 8 MiB to move at the same time.")]

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from keyquorum.aio import AsyncClient
     from keyquorum.gateway.config import KeySettings, Options
 
-__all__ = ["allow", "revoke", "serve"]
-
 _CONFIG = Path("gateway.toml")
 _LISTEN = "127.0.0.1:8200"
 ConfigOption = Annotated[Path, typer.Option("--config", help="The file with the gateway's keys and callers.")]

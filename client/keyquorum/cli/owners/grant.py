@@ -11,9 +11,6 @@ from keyquorum.cli.owners.grant_limits import output_limit
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.lists import by_name, words
 
-__all__ = ["create", "digest", "list_grants", "revoke"]
-
-
 LegacyOption = Annotated[
     bool | None,
     typer.Option(

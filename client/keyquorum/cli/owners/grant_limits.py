@@ -6,8 +6,6 @@ import re
 
 import typer
 
-__all__ = ["output_limit"]
-
 _UNITS = {"": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30}
 
 

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from keyquorum.jobs.reviews.items import Review
     from keyquorum.sync import Client
 
-__all__ = ["request", "review", "uses", "withdraw"]
-
 
 def request(
     data: Annotated[str, typer.Argument(metavar="OWNER/NAME", help="The data set that you want to use.")],

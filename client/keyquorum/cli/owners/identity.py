@@ -13,8 +13,6 @@ from keyquorum_runtime.terminal.durations import seconds_until
 if TYPE_CHECKING:
     from keyquorum.cluster.files.keeper.calls import Unlocked
 
-__all__ = ["create", "lock", "request", "unlock"]
-
 
 def create(
     name: Annotated[str, typer.Argument(help="Name of the owner or operator: a-z, 0-9 and hyphens.")],

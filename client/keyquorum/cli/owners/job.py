@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from keyquorum.jobs.submitted import SubmittedJob
     from keyquorum.sync import Client
 
-__all__ = ["cancel", "delete", "list_jobs", "logs", "moment", "result", "status", "submit", "telemetry"]
-
 
 JobArgument = Annotated[str, typer.Argument(metavar="JOB", help="The job's id, or its first characters.")]
 OutOption = Annotated[Path | None, typer.Option("--out", help="Folder for the decrypted result.")]

@@ -17,8 +17,6 @@ from keyquorum.cli.owners.seal import IdentityOption, OperatorsOption, OutOption
 from keyquorum.cli.ui import output, results
 from keyquorum.cli.ui.bars import bars
 
-__all__ = ["fetch", "pack", "unpack", "verify"]
-
 PackedArgument = Annotated[Path, typer.Argument(metavar="JOB", help="A file from 'job pack'.")]
 JobKeyOption = Annotated[
     Path | None,

@@ -10,9 +10,6 @@ import typer
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 
-__all__ = ["budget", "check", "detokenize", "run"]
-
-
 PipelineArgument = Annotated[Path, typer.Argument(metavar="PIPELINE", help="The pipeline (TOML).")]
 OutputArgument = Annotated[Path, typer.Argument(metavar="OUT", help="The file to write: .parquet, .arrow or .csv.")]
 

@@ -17,8 +17,6 @@ from keyquorum_core.encoding.names import read_aloud
 if TYPE_CHECKING:
     from keyquorum_core.datasets.sealing_key import SealingKey
 
-__all__ = ["IdentityOption", "OperatorsOption", "OutOption", "ToOption", "export", "offline", "seal"]
-
 _KNOWN_SECONDS = 600
 
 ToOption = Annotated[Path, typer.Option(help="The sealing key: a file from 'key export'.")]

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from keyquorum.data.small.epochs import CipherState
     from keyquorum.sync import Client
 
-__all__ = ["data_key", "decrypt", "encrypt", "epochs", "oldest", "release", "rewrap"]
-
 _NAME = "secrets"
 _MAX_INPUT = 2 << 20  # more than the largest ciphertext in base64
 _Form = Callable[[bytes], str] | None

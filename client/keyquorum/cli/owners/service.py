@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from keyquorum.jobs.services.record import ServiceRecord
     from keyquorum.sync import Client
 
-__all__ = ["create", "export", "list_services", "revoke", "scale", "update"]
-
 
 Service = Annotated[str, typer.Argument(metavar="SERVICE", help="The service's name or id.")]
 

@@ -13,8 +13,6 @@ from keyquorum.cli.ui.lists import words
 if TYPE_CHECKING:
     from keyquorum.jobs.teams.record import DelegationRecord
 
-__all__ = ["add", "profile_for", "remove", "show"]
-
 NameArgument = Annotated[str, typer.Argument(help="A person's name as an owner, or your name for some workloads.")]
 
 

@@ -13,8 +13,6 @@ from keyquorum_core.errors import Reason, StateError
 if TYPE_CHECKING:
     from keyquorum.admin.status.workers import WorkerInfo
 
-__all__ = ["list_workers", "show"]
-
 
 def show(
     name: Annotated[str | None, typer.Argument(help="The worker's name. Default: all workers.")] = None,

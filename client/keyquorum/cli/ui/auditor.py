@@ -24,26 +24,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.ledger.trust import Auditor
     from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 
-__all__ = [
-    "WAIT",
-    "CaOption",
-    "LogOption",
-    "MaxDecisionAgeOption",
-    "OperatorsOption",
-    "RosterOption",
-    "RosterPinOption",
-    "WaitOption",
-    "auditor_of",
-    "checkpoint_facts",
-    "checkpoint_rows",
-    "decision_facts",
-    "decision_of",
-    "decision_row",
-    "follow_roster",
-    "moment",
-    "read_log",
-]
-
 T = TypeVar("T")
 WAIT: Final = 15.0
 """Seconds to wait for cosignatures: custodians cosign a checkpoint a moment after the log has signed it."""

@@ -13,8 +13,6 @@ from keyquorum_core.errors import printable
 if TYPE_CHECKING:
     from keyquorum.cluster.progress import Progress, ProgressCallback
 
-__all__ = ["bars"]
-
 _TITLES = {
     "packages": "packages:",
     "read": "reading the files",

@@ -12,15 +12,13 @@ from rich.table import Table
 from rich.text import Text
 
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum.data.uses import some_of
 from keyquorum_core.errors import KeyquorumError, printable
+from keyquorum_core.times import span, utc
+from keyquorum_runtime.outlook.findings import Finding
 from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.terminal.folding import folded_to
-from keyquorum_runtime.timestamps import span, utc
-
-__all__ = ["away", "view"]
 
 _ROWS = 100
 _STYLES = {"healthy": "bold green", "degraded": "bold yellow", "failing": "bold red"}

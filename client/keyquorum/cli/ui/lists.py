@@ -7,8 +7,6 @@ from typing import TypeVar
 
 import typer
 
-__all__ = ["by_name", "words"]
-
 T = TypeVar("T")
 
 

@@ -16,9 +16,9 @@ import typer
 from keyquorum.cli.ui import tables
 from keyquorum.cluster.files.profiles import ENVIRONMENT, FINISH_JOINING, default_profile, find_profile, has_joined
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
+from keyquorum_core.times import utc
 from keyquorum_runtime.terminal.refusals import show_refusal
 from keyquorum_runtime.terminal.wrapping import echo
-from keyquorum_runtime.timestamps import utc
 
 if TYPE_CHECKING:
     from keyquorum.cluster.files.keyfiles import PassphraseSource

@@ -20,8 +20,6 @@ import typer
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 
-__all__ = ["DASH", "piped", "sink", "source"]
-
 DASH: Final = Path("-")
 _READS, _WRITES = "reads", "writes"
 """The command gets a temporary file. That is only for files without secrets."""

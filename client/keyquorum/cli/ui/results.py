@@ -13,8 +13,6 @@ from keyquorum.cli.ui import output
 if TYPE_CHECKING:
     from keyquorum.jobs.outcomes.results import JobFailedError, Result
 
-__all__ = ["explain_failure", "save", "show", "warn_if_simulated"]
-
 _LOG_NAME: Final = "job.log"
 _LAST_LINES: Final = 15
 _LAST_BYTES: Final = 4096

@@ -16,8 +16,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 if TYPE_CHECKING:
     from keyquorum.sync import Client
 
-__all__ = ["DefaultKeyOption", "full_id", "full_job_id", "key_or_default"]
-
 KEY_VARIABLE: Final = "KEYQUORUM_KEY"
 _CHOOSE_A_KEY: Final = f"Choose one with --key, with {KEY_VARIABLE}, or with `default_key` in your profile."
 _SHORTEST_PREFIX: Final = 4

@@ -6,8 +6,6 @@ import asyncio
 import signal
 import sys
 
-__all__ = ["stop_event"]
-
 
 def stop_event() -> asyncio.Event:
     """Returns an event that SIGINT or SIGTERM sets."""

@@ -7,8 +7,6 @@ from collections.abc import Sequence
 
 from keyquorum_runtime.terminal.wrapping import echo
 
-__all__ = ["for_pipe", "on_terminal"]
-
 _GAP = 3
 
 

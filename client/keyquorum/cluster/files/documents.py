@@ -5,8 +5,6 @@ from __future__ import annotations
 from keyquorum_core.encoding.plain_yaml import load_all
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_DOCUMENT", "load_document"]
-
 MAX_DOCUMENT = 1 << 20
 # The members that may be yes, no, on or off. Any other member needs true or false.
 _SWITCHES = (

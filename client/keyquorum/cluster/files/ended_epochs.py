@@ -15,8 +15,6 @@ from pathlib import Path
 
 from keyquorum_core.encoding.transcript import H
 
-__all__ = ["EndedEpochs"]
-
 _CHANGING = threading.Lock()
 
 

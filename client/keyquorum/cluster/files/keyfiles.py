@@ -27,18 +27,6 @@ from keyquorum_runtime.disk.files import read_bytes
 if TYPE_CHECKING:
     from keyquorum_core.crypto.keywrap import LoadedKeys
 
-__all__ = [
-    "PASSPHRASE_ENVIRONMENT",
-    "PassphraseSource",
-    "Prompt",
-    "PublicKeys",
-    "create_keys",
-    "passphrase_for",
-    "read_public_keys",
-    "unlock",
-    "write_new",
-]
-
 PASSPHRASE_ENVIRONMENT = "KEYQUORUM_PASSPHRASE"  # noqa: S105 - the name of a variable
 ROLES = ("owner", "operator")
 

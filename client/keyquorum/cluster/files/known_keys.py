@@ -22,8 +22,6 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.data_file import DataHeader, read_preamble
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 
-__all__ = ["KnownKeys", "Location", "OwnKey", "Unconfirmed"]
-
 _LOG = logging.getLogger("keyquorum")
 _WAIT_SECONDS: Final = 10.0
 _KEPT_CHECKS: Final = 1024

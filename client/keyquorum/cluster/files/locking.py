@@ -11,8 +11,6 @@ from pathlib import Path
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.disk.atomic import make_folder
 
-__all__ = ["exclusive"]
-
 
 @contextmanager
 def exclusive(file: Path, who: str) -> Iterator[None]:

@@ -17,8 +17,6 @@ from typing import Final
 
 from keyquorum_core.encoding.transcript import H
 
-__all__ = ["Mark"]
-
 _MOST: Final = 20_000
 _RULES: Final = b"1"
 """Change this when a verification becomes stricter. Earlier marks then no longer count."""

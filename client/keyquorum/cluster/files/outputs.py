@@ -15,8 +15,6 @@ from pathlib import Path
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.disk.atomic import StagedFile, publish
 
-__all__ = ["Outputs", "outputs"]
-
 
 class Outputs:
     """Files that are being written. :meth:`publish` gives them their real names."""

@@ -17,8 +17,6 @@ from typing import BinaryIO
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["open_unfollowed", "place"]
-
 _FOLDER = os.O_RDONLY | getattr(os, "O_DIRECTORY", 0)
 _NO_LINK: int = getattr(os, "O_NOFOLLOW", 0)
 # On Windows, these name a drive, a stream, a device or another file.

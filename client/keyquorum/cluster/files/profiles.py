@@ -9,8 +9,6 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["ENVIRONMENT", "FINISH_JOINING", "default_profile", "find_profile", "has_joined"]
-
 ENVIRONMENT: Final = "KEYQUORUM_PROFILE"
 FINISH_JOINING: Final = "Finish joining: an operator runs `keyquorum sign`, and an owner repeats `keyquorum join`."
 _FILE: Final = "profile.toml"

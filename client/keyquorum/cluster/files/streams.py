@@ -12,8 +12,6 @@ from keyquorum.cluster.files.outputs import outputs
 from keyquorum_core.encoding.streams import Sink, Source
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["DataSink", "DataSource", "open_file", "reading", "writing"]
-
 DataSource = str | os.PathLike[str] | bytes | Source
 """A path, the data itself, or an open binary file. An open file is read to its end and not closed."""
 DataSink = str | os.PathLike[str] | Sink

@@ -18,8 +18,6 @@ from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import moment
 from keyquorum_runtime.disk.files import local_folder
 
-__all__ = ["DataUse", "EpochUse", "find_slot_uses", "find_uses"]
-
 _LOG = logging.getLogger("keyquorum")
 
 

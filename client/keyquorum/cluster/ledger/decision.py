@@ -30,8 +30,6 @@ from keyquorum_core.ledger.tiles import Tile
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import moment
 
-__all__ = ["COSIGNED", "DECIDED", "RECENT", "Decision", "find_gap", "look_for_decision"]
-
 COSIGNED: Final = "cosigned"
 DECIDED: Final = "decided"
 RECENT: Final = 3600 + 300

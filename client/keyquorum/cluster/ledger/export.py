@@ -29,8 +29,6 @@ from keyquorum_core.ledger.replay import plan
 from keyquorum_core.ledger.tiles import TILE_WIDTH, parse_path
 from keyquorum_runtime.disk.atomic import make_folder, replace_file, sync_file
 
-__all__ = ["Exported", "export"]
-
 
 @dataclass(frozen=True, slots=True)
 class Exported:

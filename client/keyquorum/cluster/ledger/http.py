@@ -23,8 +23,6 @@ from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.route import ProxyError, Route
 from keyquorum_runtime.web.streams import HttpStream, StaleError
 
-__all__ = ["CONNECTIONS", "HttpSource"]
-
 CONNECTIONS: Final = 16
 FILE_SECONDS: Final = 60.0
 """The time limit for a whole file, even if its bytes keep arriving slowly."""

@@ -18,8 +18,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 
-__all__ = ["JobProofs", "WrittenProof", "belongs_to", "prove_job"]
-
 _PAUSE_SECONDS = 0.5
 
 

@@ -32,8 +32,6 @@ from keyquorum_core.ledger.witness_keys import WitnessKeys
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["KEYS", "STATE", "VKEY", "OwnWitness", "create_witness", "open_witness", "parse_log_keys"]
-
 KEYS: Final = "witness-key.json"
 VKEY: Final = "witness.vkey"
 STATE: Final = "witness-state.json"

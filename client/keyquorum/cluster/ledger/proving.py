@@ -17,8 +17,6 @@ from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import TILE_WIDTH, Tile, tile_width
 from keyquorum_core.ledger.tlog_proof import TlogProof
 
-__all__ = ["LoggedLeaf", "proof_file", "prove", "verify_proof_file"]
-
 _AT_ONCE: Final = 64
 """The number of leaves whose tiles are in memory at the same time. So memory does not grow with the log."""
 

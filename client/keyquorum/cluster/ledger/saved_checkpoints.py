@@ -10,8 +10,6 @@ from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.notes import parse_note
 
-__all__ = ["Saved", "open_saved"]
-
 
 @dataclass(frozen=True, slots=True)
 class Saved:

@@ -12,8 +12,6 @@ from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH, EntryBundle, Tile, decode_bundle, encode_bundle
 
-__all__ = ["CHECKPOINT", "DirectorySource", "LogSource", "largest", "read_checkpoint", "read_name"]
-
 CHECKPOINT = "checkpoint"
 
 

@@ -16,8 +16,6 @@ from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.operators.roster import Roster, open_roster, parse_operators
 from keyquorum_runtime.disk.files import local_folder, read_bytes
 
-__all__ = ["Auditor", "of_profile", "of_roster", "of_roster_files", "open_source"]
-
 
 @dataclass(frozen=True, slots=True)
 class Auditor:

@@ -23,19 +23,6 @@ from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import Replay, check_growth, edge_tiles, plan
 from keyquorum_core.ledger.tiles import EntryBundle, Tile
 
-__all__ = [
-    "CONTINUED",
-    "WINDOW",
-    "Leaves",
-    "Verified",
-    "fetch",
-    "is_continuation",
-    "latest_checkpoint",
-    "verify_log",
-    "verify_since",
-    "verify_tree",
-]
-
 WINDOW: Final = 32
 _KEEP: Final = (
     "Read the log again over another network. If this error remains, the log is wrong: keep its files as proof."

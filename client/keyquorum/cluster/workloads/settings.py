@@ -10,8 +10,6 @@ from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["SOURCES", "WorkloadSettings"]
-
 SOURCES: Final = {
     "github": (),
     "kubernetes": ("server", "folder"),

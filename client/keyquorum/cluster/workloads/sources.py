@@ -25,8 +25,6 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import request
 
-__all__ = ["fetch_token", "token_in_file"]
-
 _SECONDS: Final = 10.0
 _MAX_ANSWER: Final = 64 << 10
 _ACCOUNT: Final = re.compile(r"system:serviceaccount:([a-z0-9-]{1,63}):([a-z0-9][a-z0-9.-]{0,252})", re.ASCII)

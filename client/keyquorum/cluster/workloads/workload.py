@@ -39,11 +39,10 @@ from keyquorum_protos.v1 import workloads_pb2 as pb
 from keyquorum_protos.v1.workloads_pb2_grpc import WorkloadsStub
 from keyquorum_runtime.rpc.claimed import as_claimed, hint
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.tls.certificates import dates_of, new_request, self_signed
+from keyquorum_runtime.tls.certificates import new_request, self_signed
 from keyquorum_runtime.tls.connections import open_anonymous_channel
+from keyquorum_runtime.tls.pairs import dates_of
 from keyquorum_runtime.tls.tls_files import TlsInMemory
-
-__all__ = ["Workload"]
 
 _LOGIN_SECONDS: Final = 20.0
 _AGAIN_SECONDS: Final = 2.0

@@ -16,8 +16,6 @@ from keyquorum.data.sealed.opening import open_header, sealing_key_of
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.job.data_notice import REGISTER
 
-__all__ = ["make_recipient", "open_stanza"]
-
 _LONGEST: Final = 366 * 86400
 
 

@@ -7,8 +7,6 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["decode", "encode"]
-
 _ALPHABET: Final = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 _GENERATOR: Final = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
 _LONGEST: Final = 8192

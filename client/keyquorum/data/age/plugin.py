@@ -15,8 +15,6 @@ from keyquorum.data.age.stanza import TYPE, Stanza
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, printable
 
-__all__ = ["Conversation", "Message", "Opener", "identity_of", "unwrap", "wrap"]
-
 _IDENTITY: Final = "age-plugin-keyquorum-"
 _COLUMNS: Final = 64
 _MAX_LINE: Final = 1 << 16

@@ -20,8 +20,6 @@ from keyquorum_core.times import moment
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["FILE_TYPE", "SUFFIX", "AgeRecipient", "RecipientFile", "find_recipient", "registered_by"]
-
 FILE_TYPE: Final = "keyquorum-age-recipient-v1"
 SUFFIX: Final = ".kqage"
 _PREFIX: Final = "age1keyquorum"

@@ -17,8 +17,6 @@ from keyquorum_core.datasets.sealing_key import MAX_SEEDS, SealingKey
 from keyquorum_core.encoding.names import KEY_ID
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["FILE_KEY_BYTES", "TYPE", "Stanza"]
-
 TYPE: Final = "keyquorum"
 FILE_KEY_BYTES: Final = 16
 _NAME: Final = "age"

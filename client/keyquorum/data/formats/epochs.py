@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum_core.quorum import Quorum
 
-__all__ = ["kept_epoch", "require_not_erased", "rewrap_before", "warn_of_earlier_rule"]
-
 
 def rewrap_before(epoch: KeyRecord) -> int:
     """When the epoch may be destroyed, in unix seconds. 0 if it is not retired."""

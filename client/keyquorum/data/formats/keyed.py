@@ -9,13 +9,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.files.known_keys import KnownKeys
+from keyquorum.cluster.files.streams import DataSink, DataSource
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import NO_KEY_CHECK, DataFile
 from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
 from keyquorum.data.key_requests import derive, warn_if_recoverable, with_epoch
-from keyquorum.data.keys import DataKey, DataSink, DataSource, encrypt_by_content, remaining
+from keyquorum.data.keys import DataKey, encrypt_by_content, remaining
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.encoding.streams import Source
@@ -26,8 +27,6 @@ from keyquorum_core.job.data_file import PREAMBLE_BYTES, PURPOSE, DataHeader, re
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.data.file_ids import BodyCheck
-
-__all__ = ["confirm", "decrypt", "encrypt", "open_key", "read", "rewrap"]
 
 
 def read(opened: Source) -> DataFile:

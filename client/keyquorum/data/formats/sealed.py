@@ -25,8 +25,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
 
-__all__ = ["decrypt", "encrypt", "read", "rewrap", "sealing_key"]
-
 
 def read(opened: Source) -> DataFile:
     """Read the header of the data set at the file's position. The body is not verified."""

@@ -13,8 +13,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 if TYPE_CHECKING:
     pass
 
-__all__ = ["in_thread"]
-
 T = TypeVar("T")
 
 

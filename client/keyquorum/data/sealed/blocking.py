@@ -14,8 +14,6 @@ from typing import Any, Final, TypeVar
 from keyquorum.cluster.session import Session
 from keyquorum_core.crypto.keywrap import LoadedKeys
 
-__all__ = ["BlockingCalls"]
-
 T = TypeVar("T")
 _BLOCKED_SECONDS: Final = 1.0
 

@@ -12,8 +12,6 @@ from keyquorum_core.datasets.header import Description
 from keyquorum_core.encoding.streams import Source, fill
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["plain_blocks"]
-
 _AHEAD: Final = 3
 
 

@@ -29,8 +29,6 @@ from keyquorum_core.job.artifact import plaintext_size
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
 
-__all__ = ["decrypt_sealed", "is_sealed", "read_sealed", "replace_header", "rewound"]
-
 
 def is_sealed(source: Source) -> bool:
     """Whether ``source`` can seek, and a sealed file begins at its position. The position does not change."""

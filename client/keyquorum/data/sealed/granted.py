@@ -9,8 +9,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1.sealing_pb2 import ListGrantsRequest
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["grant_to_decrypt"]
-
 
 async def grant_to_decrypt(session: Session, header: DataSetHeader) -> bytes:
     """The envelope of the newest such grant, NOT VERIFIED: custodians judge it. Raises ``UNKNOWN_OWNER``."""

@@ -30,8 +30,6 @@ from keyquorum_core.release.key_request import SignedRequest, sign_key_request
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["fetch_sealing_key", "open_header", "rewrap_header", "sealing_key_of"]
-
 _LOG = logging.getLogger("keyquorum")
 
 

@@ -47,8 +47,6 @@ from keyquorum_core.job.artifact import KEY_BYTES, plaintext_size
 from keyquorum_runtime.disk.atomic import publish, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Sealer", "describe", "load_sealing_key", "read_sealing_key", "seal", "warn_if_unconfirmed"]
-
 _LOG = logging.getLogger("keyquorum")
 _AHEAD: Final = 3  # blocks that other threads hash and write while the next one is encrypted
 _SAVE_BLOCKS: Final = 64  # an interruption loses at most 512 MiB of work

@@ -17,8 +17,6 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = ["Plaintext"]
-
 
 @dataclass(frozen=True, slots=True)
 class _File:

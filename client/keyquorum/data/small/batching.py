@@ -12,8 +12,6 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.release.ciphertext import SlotKey
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["Batcher", "Outcomes"]
-
 _MOST_ITEMS: Final = 256
 _LONGEST_WAIT: Final = 0.25
 """Seconds that a batch waits for the one before it, which the coordinator or an approver may hold for long."""

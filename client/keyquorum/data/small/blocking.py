@@ -12,8 +12,6 @@ from keyquorum.data.small.cipher import AsyncCipher, Item, WrappedKey, new_key
 from keyquorum.data.small.epochs import CipherState
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["Cipher"]
-
 _T = TypeVar("_T")
 
 

@@ -25,8 +25,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.release.ciphertext import HEADER_BYTES, NONCE_BYTES, OVERHEAD, Header, SlotKey, check_sizes
 from keyquorum_core.release.slots import MAX_SLOTS, Scope
 
-__all__ = ["AsyncCipher", "Item", "Room", "WrappedKey", "new_key"]
-
 _LONGEST_REUSE: Final = 86400
 _KEPT_KEYS: Final = 10_000
 _SHARED_SLOTS: Final = 4096

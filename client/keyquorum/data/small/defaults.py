@@ -2,6 +2,4 @@
 
 from typing import Final
 
-__all__ = ["DEFAULT_NAME"]
-
 DEFAULT_NAME: Final = "secrets"

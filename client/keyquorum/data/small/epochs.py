@@ -24,8 +24,6 @@ from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, slots_file
 from keyquorum_core.release.slots import Scope
 
-__all__ = ["CipherEpoch", "CipherState", "Epochs"]
-
 
 @dataclass(frozen=True, slots=True)
 class CipherEpoch:

@@ -30,8 +30,6 @@ from keyquorum_core.release.slot_answers import SlotAnswers
 from keyquorum_core.release.slots import SLOT_BYTES, Scope, most_slots, new_slots
 from keyquorum_core.release.stock_copy import stock_digest
 
-__all__ = ["ReserveUsedUpError", "Seen", "Source"]
-
 _FIRST_PAUSE: Final = 5.0
 _LONGEST_PAUSE: Final = 60.0
 _RECOUNT_SECONDS: Final = 60.0

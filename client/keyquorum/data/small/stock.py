@@ -20,8 +20,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.release.slots import MAX_SLOTS, Scope
 from keyquorum_core.release.stock_copy import ENTRY
 
-__all__ = ["Entry", "Level", "Stock", "levels"]
-
 Entry = tuple[bytes, bytes]
 """A ticket, and the key check of its slot."""
 

@@ -21,8 +21,6 @@ from keyquorum_core.release.stock_copy import open_stock, sign_stock, spare_dige
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["StockCopies"]
-
 _LOG: Final = logging.getLogger("keyquorum")
 _CLAIM_ATTEMPTS: Final = 20
 

@@ -10,8 +10,6 @@ from keyquorum_core.release.slots import MAX_SLOTS
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["SMALL_STOCK", "default_size", "spare_size"]
-
 SMALL_STOCK: Final = 32
 _RESERVES_PER_QUOTA: Final = 100
 

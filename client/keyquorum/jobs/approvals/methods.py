@@ -37,8 +37,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.manifest import payload
 from keyquorum_core.release.key_request import parse_request, peek_request
 
-__all__ = ["ApprovalMethods"]
-
 _LOG = logging.getLogger("keyquorum")
 _LONGEST_PAUSE: Final = 5.0
 _AT_ONCE: Final = MAX_ASKED // MAX_APPROVERS

@@ -16,9 +16,7 @@ from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.release.key_request import KeyRequest, parse_request
-from keyquorum_runtime.timestamps import LAST_SECOND, utc
-
-__all__ = ["ApprovalRecord", "Opened", "code_lines", "no_such_request", "open_request"]
+from keyquorum_core.times import LAST_SECOND, utc
 
 _IN_WORDS: Final = frozenset({"data", "delegate", "egress", "sealed_key"})
 """The options of a job that have lines of their own. All others are shown as they are."""

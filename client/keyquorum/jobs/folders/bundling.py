@@ -16,8 +16,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.digests import LARGE_BYTES
-from keyquorum.jobs.folders.folder import FolderFile, JobFolder
+from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -30,8 +31,6 @@ from keyquorum_runtime.blocks.buffers import Buffers
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
-
-__all__ = ["EncryptedFolder"]
 
 KEPT_BYTES = 64 << 20  # more than the network and the coordinator usually hold uncommitted
 _STEP_BYTES: Final = 2 << 20

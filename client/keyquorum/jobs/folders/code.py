@@ -12,8 +12,6 @@ from keyquorum_core.datasets.code import JobCode, executables_digest
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.attachments import SOFTWARE
 
-__all__ = ["code_of", "exactly"]
-
 
 def exactly(folder: JobFolder, settings: JobSettings) -> JobSettings:
     """``settings`` with the options ``executables`` and ``pins``. Nodes of release 0.2 do not know them."""

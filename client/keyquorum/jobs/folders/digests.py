@@ -15,8 +15,6 @@ from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.file_hash import FileHash
 
-__all__ = ["LARGE_BYTES", "digests_of"]
-
 LARGE_BYTES: Final = 8 << 20
 _PIECE: Final = 4 << 20
 _FILES: Final = 4

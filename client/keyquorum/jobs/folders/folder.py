@@ -30,8 +30,6 @@ from keyquorum_core.job.bundle import BundleLimits
 from keyquorum_core.job.bundle_names import NameSet, split_name
 from keyquorum_core.job.manifest import Subject
 
-__all__ = ["FolderFile", "JobFolder", "JobSettings", "check_bundle", "read_folder", "walk"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobFolder:

@@ -16,12 +16,11 @@ from keyquorum.jobs.folders.code import code_of
 from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.folders.settings import JobSettings, find_settings, read_settings
 from keyquorum_core.datasets.code import JobCode
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
-
-__all__ = ["read_foreign_folder", "require_files"]
+from keyquorum_runtime.disk.files import read_bytes
 
 _LOG = logging.getLogger("keyquorum")
 

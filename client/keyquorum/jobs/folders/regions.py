@@ -27,8 +27,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import DescribeResponse
 from keyquorum_runtime.rpc.claimed import hint
 
-__all__ = ["Regions"]
-
 _LOG = logging.getLogger("keyquorum")
 _REGION = re.compile("[A-Z]{2}|[a-z0-9-]{2,32}")
 _KEEP_SECONDS = 60.0

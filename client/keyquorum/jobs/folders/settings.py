@@ -12,21 +12,12 @@ from typing import Any
 
 from keyquorum.jobs.folders.attachments.packages import Target
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.attachments import ARCHITECTURES
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
-
-__all__ = [
-    "CONTENTS",
-    "SETTINGS_FILE",
-    "JobSettings",
-    "WrittenFloat",
-    "find_settings",
-    "read_settings",
-    "settings_from",
-]
+from keyquorum_runtime.disk.files import read_bytes
 
 SETTINGS_FILE = "job.toml"
 CONTENTS = frozenset(

@@ -11,8 +11,6 @@ from typing import Final
 
 from keyquorum.jobs.folders.attachments.file import FolderFile
 
-__all__ = ["stamp_of"]
-
 _EXACT: Final = frozenset({"btrfs", "ext4", "f2fs", "xfs", "zfs"})
 """They note every change, by this machine's clock. tmpfs and overlays can hide a mapping; NFS caches file times."""
 _TICK_NS: Final = 30_000_000  # the kernel's clock for file times moves every 10 ms at most

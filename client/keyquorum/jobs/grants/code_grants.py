@@ -12,8 +12,6 @@ from keyquorum_core.datasets.grant import Grant, needs_grant
 from keyquorum_core.errors import RefusedError
 from keyquorum_protos.v1.sealing_pb2 import StoredGrant
 
-__all__ = ["grant_that_names_code"]
-
 
 async def grant_that_names_code(session: Session, data_sets: Collection[str]) -> Grant | None:
     """A grant to the caller for one of these data sets, which names code. The data's owner has signed it."""

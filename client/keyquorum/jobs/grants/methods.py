@@ -41,8 +41,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import sealing_pb2
 from keyquorum_runtime.rpc.claimed import ignored
 
-__all__ = ["GrantMethods"]
-
 _ID = re.compile("[0-9a-f]{32}")
 _LOG = logging.getLogger("keyquorum")
 

@@ -18,8 +18,6 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_runtime.rpc.claimed import shown, to_verify
 
-__all__ = ["GrantRecord", "find_data", "grants_after", "perhaps_foreign", "resolve", "stored_grants", "with_digests"]
-
 
 @dataclass(frozen=True, slots=True)
 class GrantRecord:

@@ -22,8 +22,6 @@ from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import Manifest, ResultStatement
 
-__all__ = ["Copy", "Limited", "download_held", "fetch_held", "open_held", "read_held"]
-
 Copy = Callable[[str, Callable[[bytes], Awaitable[None]], int, bytes], Awaitable[None]]
 """``copy(kind, write, size, sha256)`` passes an artifact to ``write``. It raises for another size or digest."""
 _MAX_LOG: Final = 1 << 20

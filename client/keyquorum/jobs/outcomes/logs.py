@@ -26,8 +26,6 @@ from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["LogReader", "RanksLogReader", "read_log"]
-
 NEXT_ATTEMPT: Final = b"\n[keyquorum: the job was started again]\n"
 UNFINISHED: Final = b"\n[keyquorum: no worker delivered the end of this log]\n"
 AGAIN: Final = b"\n[keyquorum: the live log was invalid. This is the whole signed log]\n"

@@ -13,8 +13,6 @@ from keyquorum_core.release.protocol import Receipt
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
 
-__all__ = ["no_statement", "outcome_from_bytes", "outcome_from_wire"]
-
 
 def outcome_from_wire(claimed: Claimed[pb.Outcome]) -> OutcomeBytes:
     """The parts of the coordinator's answer. None of them is verified yet."""

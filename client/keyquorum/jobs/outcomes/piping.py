@@ -15,8 +15,6 @@ from keyquorum_core.encoding.streams import Source
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = ["at_once", "piped"]
-
 _PIECES: Final = 8
 
 

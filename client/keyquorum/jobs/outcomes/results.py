@@ -26,8 +26,6 @@ from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_siz
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import SMALL_BYTES, ArtifactDigest, Manifest, ResultStatement
 
-__all__ = ["JobFailedError", "Rank", "Result", "ResultFiles", "fetch_result"]
-
 MAX_LOG = 64 << 20
 _COPY_BYTES = 1 << 20
 

@@ -34,8 +34,6 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["BatchBytes", "Telemetry", "TelemetryRecord", "fetch_batches", "verify_telemetry"]
-
 _SECONDS = 120.0
 _MOST = 16384
 _MOST_BYTES = 128 << 20

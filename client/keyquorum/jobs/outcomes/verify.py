@@ -33,6 +33,7 @@ from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.manifest import (
     Manifest,
     Opening,
@@ -42,7 +43,6 @@ from keyquorum_core.job.manifest import (
     open_result,
     subject,
 )
-from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.ledger.merkle import verify_inclusion
 from keyquorum_core.ledger.tlog_proof import TlogProof
@@ -58,18 +58,6 @@ from keyquorum_core.release.protocol import (
     verify_identity_signature,
     verify_receipt,
 )
-
-__all__ = [
-    "AttestedWorker",
-    "OpenedJob",
-    "OutcomeBytes",
-    "VerifiedOutcome",
-    "VerifiedRelease",
-    "open_job",
-    "verify_outcome",
-    "verify_release",
-    "verify_worker",
-]
 
 _INSTALLED_WITHIN = 30 * 86400
 

@@ -22,8 +22,6 @@ from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["fetch_committee", "open_committee"]
-
 
 async def fetch_committee(connection: Connection, profile: Profile, job: JobBinding) -> pb.EarlierCommittee | None:
     """The proof, or None if the epoch has the present committee. Raises as :func:`open_committee`."""

@@ -56,8 +56,6 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, to_verify
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 
-__all__ = ["PackedJob", "fetch_packed", "pack", "submit_packed", "unpack"]
-
 JOB_MAGIC: Final = b"keyquorum-job-v1\n"
 _RESULT_MAGIC: Final = b"keyquorum-result-v1\n"
 _ARTIFACTS: Final = ("log", "result")

@@ -9,8 +9,6 @@ from typing import BinaryIO, Final
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Section", "framed", "read_sections"]
-
 _PIECE: Final = 1 << 20
 _MAX_DOCUMENT: Final = 8 << 20
 

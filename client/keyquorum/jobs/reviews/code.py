@@ -23,8 +23,6 @@ from keyquorum_core.job.bundle import BundleLimits, read_bundle, write_bundle
 from keyquorum_core.job.bundle_names import NameSet, check_name
 from keyquorum_core.job.manifest import MAX_SUBJECTS, Manifest, Subject, parse, payload
 
-__all__ = ["read_code", "sha256_of", "write_code"]
-
 _LIMITS: Final = BundleLimits(max_files=MAX_SUBJECTS, max_file_bytes=MAX_CODE, max_total_bytes=MAX_CODE)
 _MAX_MANIFEST: Final = 1 << 20
 _MAX_PACK: Final = 64 << 20

@@ -19,9 +19,7 @@ from keyquorum_core.encoding.members import write_given, write_members
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_runtime.timestamps import utc
-
-__all__ = ["Review", "ReviewItem", "ShownFile", "describe_request", "visible"]
+from keyquorum_core.times import utc
 
 _SHOWN_BYTES: Final = 64 << 10  # of one file
 _ALL_SHOWN_BYTES: Final = 1 << 20

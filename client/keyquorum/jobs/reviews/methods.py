@@ -54,8 +54,6 @@ from keyquorum_runtime.rpc.claimed import hint, ignored, to_verify
 if TYPE_CHECKING:
     from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsAsyncStub
 
-__all__ = ["ReviewMethods"]
-
 _LOG = logging.getLogger("keyquorum")
 
 

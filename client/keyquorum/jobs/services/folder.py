@@ -14,11 +14,11 @@ from keyquorum.jobs.folders.attachments.secrets import secrets_file
 from keyquorum.jobs.folders.folder import JobFolder, Wheels, check_bundle, walk
 from keyquorum.jobs.folders.settings import WrittenFloat, settings_from
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.service import ANYWHERE, PACKAGES_MOUNT, Service
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
-
-__all__ = ["SERVICE_FILE", "read_service"]
+from keyquorum_core.job.basics import ANYWHERE
+from keyquorum_core.job.service import PACKAGES_MOUNT, Service
+from keyquorum_runtime.disk.files import read_bytes
 
 SERVICE_FILE: Final = "service.toml"
 _AS_FOR_JOBS: Final = (

@@ -21,8 +21,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.tls.connections import OWN_CONNECTION, TlsIdentity, connector, dns_name
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["Forwarder"]
-
 _LOG: Final = logging.getLogger("keyquorum")
 _PATIENCE_SECONDS: Final = 15.0
 _LONGEST_WAIT_SECONDS: Final = 600.0

@@ -21,8 +21,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.legacy.revocation_lists import revoked
 
-__all__ = ["ServiceListing", "Version"]
-
 
 @dataclass(frozen=True, slots=True)
 class Version:

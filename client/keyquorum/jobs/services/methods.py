@@ -64,15 +64,13 @@ from keyquorum_core.job.service import MAX_BUNDLE, MAX_SERVICE_LIFETIME, PACKAGE
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.key_request import peek_request
+from keyquorum_core.times import LAST_SECOND, utc
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import DescribeClusterRequest
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
 from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
-from keyquorum_runtime.timestamps import LAST_SECOND, utc
-
-__all__ = ["ServiceMethods"]
 
 _LOG = logging.getLogger("keyquorum")
 _MAX_REPLICAS = 10_000

@@ -16,8 +16,6 @@ from keyquorum_core.job.attachments import SECRETS, SOFTWARE
 from keyquorum_core.job.service import PACKAGES_MOUNT
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["folder_digest", "remember_folder"]
-
 
 def folder_digest(folder: JobFolder) -> str:
     """Covers a service's settings, its files, the names of its wheels, and the digests of its resolved data sets.

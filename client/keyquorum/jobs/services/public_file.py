@@ -18,8 +18,6 @@ from keyquorum_core.operators.roster import MAX_ROSTER, Roster
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.times import moment
 
-__all__ = ["PublicFile"]
-
 _NEW_FILE = "Ask the service's owner for a new file from `keyquorum service export`."
 
 

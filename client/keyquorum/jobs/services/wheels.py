@@ -13,8 +13,6 @@ from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 
-__all__ = ["require_installable"]
-
 
 def require_installable(folder: JobFolder) -> None:
     """Raises :class:`RefusedError` (``BUNDLE``) for wheels that an agent's pip would refuse. This blocks."""

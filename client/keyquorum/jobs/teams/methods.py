@@ -16,8 +16,6 @@ from keyquorum_core.changes.delegations import ACTIONS, SUBMIT, Delegation, only
 from keyquorum_core.encoding.names import PRINCIPAL, check, normalise_name
 from keyquorum_core.errors import Reason, StateError
 
-__all__ = ["TeamMethods"]
-
 
 class TeamMethods:
     """Lets people and workloads act for the owner."""

@@ -8,8 +8,6 @@ from dataclasses import asdict, dataclass
 from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.crypto.signing import PublicIdentity
 
-__all__ = ["DelegationRecord", "record_of"]
-
 
 @dataclass(frozen=True, slots=True)
 class DelegationRecord:

@@ -8,11 +8,10 @@ from pathlib import Path
 from keyquorum.cluster.profile import ROSTERS, Profile
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import operators_file
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
-
-__all__ = ["write_profile"]
+from keyquorum_runtime.disk.files import read_bytes
 
 
 def write_profile(own: Profile, folder: Path, section: dict[str, str]) -> Path:

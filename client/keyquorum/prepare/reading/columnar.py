@@ -14,8 +14,6 @@ import pyarrow.parquet as pq
 from keyquorum.prepare.reading.table import Request, Table, batch_of
 from keyquorum.prepare.reading.unpacking import BATCH_ROWS, is_repetitive
 
-__all__ = ["open_arrow", "open_parquet"]
-
 _ARROW_FILE: Final = b"ARROW1\0\0"
 
 

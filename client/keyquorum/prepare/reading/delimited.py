@@ -25,8 +25,6 @@ from keyquorum.prepare.reading.table import Request, Table, refusal
 from keyquorum.prepare.reading.values import ENCODING_ADVICE
 from keyquorum_core.encoding.text_files import evident_encoding
 
-__all__ = ["open_csv", "utf8_pieces"]
-
 _START: Final = 1 << 20
 """The header must end within this many bytes."""
 _MAX_CELLS: Final = 1 << 14

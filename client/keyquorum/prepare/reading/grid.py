@@ -18,8 +18,6 @@ from keyquorum.prepare.reading.table import Request, Table, batch_of, folded, re
 from keyquorum.prepare.reading.values import CellReader
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["BLOCK", "HEADER_ROWS", "MAX_ROW", "Block", "blocks_of", "cell_text", "sheet_table", "too_long", "typed"]
-
 HEADER_ROWS: Final = 100
 """The header is searched in this many rows: it is the first row with the most declared names."""
 BLOCK: Final = 4 << 20

@@ -16,8 +16,6 @@ from keyquorum.prepare.reading.delimited import utf8_pieces
 from keyquorum.prepare.reading.table import Request, Table, refusal
 from keyquorum.prepare.reading.values import ENCODING_ADVICE
 
-__all__ = ["open_json_lines"]
-
 
 def _lines(file: BinaryIO, encoding: str) -> Iterator[tuple[int, bytes]]:
     file.seek(0)

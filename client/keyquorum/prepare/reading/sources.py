@@ -23,8 +23,6 @@ from keyquorum.prepare.reading.values import CellReader
 from keyquorum.prepare.reading.workbook import open_workbook
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 
-__all__ = ["Input"]
-
 MAX_FILES: Final = 1024  # as many as a provenance statement can name
 _READERS: Final = {
     ".parquet": open_parquet,

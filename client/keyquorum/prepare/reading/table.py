@@ -13,8 +13,6 @@ import pyarrow as pa
 from keyquorum.prepare.input_settings import InputSettings, normal
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["Request", "Table", "batch_of", "folded", "refusal"]
-
 
 def refusal(problem: str, advice: str) -> MalformedError:
     """An error about a file's content. Cells can be personal data, so ``problem`` names only their place."""

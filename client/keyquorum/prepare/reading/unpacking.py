@@ -13,8 +13,6 @@ import pyarrow.compute as pc
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["BATCH_ROWS", "Allowance", "is_repetitive", "parts"]
-
 BATCH_ROWS: Final = 1 << 16
 AT_ONCE: Final = 64 << 20
 """How many bytes a batch may have, if it has more than one row."""

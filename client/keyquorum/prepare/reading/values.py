@@ -21,8 +21,6 @@ from keyquorum.prepare.input_settings import SPACES, InputSettings, normal
 from keyquorum.prepare.reading.table import folded, refusal
 from keyquorum_core.errors import MalformedError
 
-__all__ = ["ENCODING_ADVICE", "CellReader", "normalised"]
-
 ENCODING_ADVICE: Final = 'Save it as UTF-8, or set its code page in [input], for example encoding = "windows-1252".'
 _TYPES: Final = {
     "string": (pa.string(), "text"),

@@ -18,8 +18,6 @@ from keyquorum.prepare.reading.table import Request, Table, folded, refusal
 from keyquorum.prepare.reading.unpacking import Allowance
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 
-__all__ = ["open_workbook"]
-
 _MAX_ROWS: Final = 1 << 20  # Excel's own limit
 _MAX_SHARED: Final = 256 << 20
 _Rows = Iterator[tuple[int, tuple[Any, ...]]]

@@ -31,8 +31,6 @@ from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import peer_of
 from keyquorum_runtime.tls.connections import open_server_credentials, server_options
 
-__all__ = ["ACCEPT", "CHANNEL_ROLES", "CONNECT", "ChannelsService", "listen_for_users"]
-
 ACCEPT: Final = "/keyquorum.v1.Channels/Accept"
 CONNECT: Final = "/keyquorum.v1.Channels/Connect"
 CHANNEL_ROLES: Final = {"/keyquorum.v1.Channels/": frozenset({"worker"}), CONNECT: frozenset({"owner"})}

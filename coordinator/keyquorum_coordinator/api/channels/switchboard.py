@@ -16,8 +16,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1.channels_pb2 import ChannelData
 from keyquorum_runtime.listeners.tunnel import until_first
 
-__all__ = ["Switchboard"]
-
 _WAIT_SECONDS: Final = 0.5  # the worker may wait at another coordinator, so the caller soon tries again
 _GONE: Final = (grpc.aio.BaseError, RuntimeError)  # what gRPC raises for a stream that has ended
 

@@ -68,8 +68,6 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import Peer
 
-__all__ = ["POLL", "JobRequests", "Submission"]
-
 POLL = 5.0  # seconds; another coordinator on the same database can't wake the callers that wait here
 _END_SECONDS = 2.0
 _MOST_ENDS = 32  # calls that wait so; they count for the limit of all owners' calls

@@ -23,7 +23,6 @@ from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS
 from keyquorum_coordinator.jobs.dispatching.matching import Machine, Needs, Room, why_not
 from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, load_release
-from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState
 from keyquorum_coordinator.jobs.stored.held import note_held
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of
 from keyquorum_coordinator.jobs.stored.moves import not_held
@@ -31,6 +30,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob, bare
 from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import Also, all_of, load_job
+from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
@@ -39,8 +39,6 @@ from keyquorum_core.release.answers import next_step
 from keyquorum_core.times import moment
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import Peer
-
-__all__ = ["Enclosed", "WorkerRequests"]
 
 _MAX_CLAIM_WAIT = 300
 _RELEASES_AT_ONCE = 48

@@ -13,15 +13,14 @@ from enum import StrEnum
 from types import MappingProxyType
 from typing import Final
 
+from keyquorum_core.causes import by_custodian
 from keyquorum_core.ceremony.states import State
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.ranks import AGREEMENT_CHECK
 from keyquorum_core.quorum import Quorum
-from keyquorum_core.release.answers import PARTS_CHECK, by_custodian, in_words
+from keyquorum_core.release.answers import PARTS_CHECK, in_words
 from keyquorum_core.release.clocks import EVIDENCE_SECONDS, compared
 from keyquorum_core.times import moment, read_moment
-
-__all__ = ["Cause", "cause_of", "naming_clock"]
 
 _WRONG_CLOCK: Final = 30  # seconds
 

@@ -36,8 +36,6 @@ from keyquorum_core.times import moment
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
 
-__all__ = ["Dispatcher"]
-
 _MAX_REASONS = 5
 _MANY = 100
 _AT_ONCE = 32

@@ -21,8 +21,6 @@ from keyquorum_coordinator.jobs.stored.states import FINAL, JobState, illegal
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.storage.rank_tables import OfferRow, SeatRow
 
-__all__ = ["LOOK_SECONDS", "Gathering"]
-
 LOOK_SECONDS: Final = 0.5
 """How often a coordinator whose workers have made offers looks whether another one has started a job with them."""
 _OFFER_SECONDS: Final = 4

@@ -11,8 +11,6 @@ from enum import StrEnum
 
 from keyquorum_core.job.manifest import Manifest
 
-__all__ = ["Lack", "Machine", "Needs", "Room", "Wait", "why_not"]
-
 _START_MARGIN = 30
 """The seconds by which the clock of a worker or a custodian may be behind. It would refuse a job before its start."""
 

@@ -32,8 +32,6 @@ from keyquorum_core.revocations import Revocation
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["ALARM", "Quarantined", "Verdicts", "WorkerQuarantine", "entries", "let_out", "lift", "withdraw"]
-
 ALARM: Final = "worker-quarantined"
 _MAX_TEXT: Final = 400
 _log = logger()

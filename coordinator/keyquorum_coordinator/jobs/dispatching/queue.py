@@ -24,8 +24,6 @@ from keyquorum_coordinator.storage.database import Database, JobRow
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.manifest import peek_manifest
 
-__all__ = ["Queue", "Queued", "check_priority"]
-
 MAX_PRIORITY: Final = 100
 _PAGE: Final = 32
 _MAX_CACHED: Final = 100_000

@@ -16,8 +16,6 @@ from keyquorum_coordinator.jobs.dispatching.matching import Lack, Machine, Needs
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["LIVE_SECONDS", "Pause", "WorkerRecord", "Workers"]
-
 LIVE_SECONDS: Final = 60
 """A worker that sent nothing for this long is not counted. Idle ones call every 20 seconds, busy ones every 5."""
 _KEPT_SECONDS: Final = 86_400

@@ -21,8 +21,6 @@ from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Denials"]
-
 _log = logger()
 
 

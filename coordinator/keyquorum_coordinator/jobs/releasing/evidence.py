@@ -17,8 +17,6 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.evidence_tables import EvidencePieceRow
 from keyquorum_coordinator.storage.plain import within
 
-__all__ = ["KEPT_DAYS", "find", "forget_old", "keep_all"]
-
 KEPT_DAYS: Final = 400
 _DAY: Final = 86400
 _AT_ONCE: Final = 1000

@@ -23,8 +23,6 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["Grants", "may_decrypt"]
-
 _MAX_GRANTS: Final = 10_000  # of each owner
 _KEPT_SECONDS: Final = 30 * 86400  # after a grant has ended
 _PAGE: Final = 50

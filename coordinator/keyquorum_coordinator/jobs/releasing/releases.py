@@ -29,8 +29,9 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.ledger.log import Entry
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
-from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
+from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.grouped import GroupedWrites
@@ -56,8 +57,6 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Outcome, Receipt
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
-
-__all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases", "load_release"]
 
 _COMMIT_SECONDS = 0.25
 _RECEIPT = 'custodian, key_id, epoch, "window", sealed_sha256, signature, window_statement'

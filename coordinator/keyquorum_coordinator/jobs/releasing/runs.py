@@ -17,8 +17,6 @@ from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_status
 
-__all__ = ["decide_runs", "lacks_only_runs", "runs_of"]
-
 
 def runs_of(data: Iterable[pb.DataInput], release: bytes) -> list[Run]:
     """The runs to which the release with this leaf belongs: one for each grant that limits them."""

@@ -26,8 +26,6 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_runtime.outlook.subjects import HANDLE, MAX_SUBJECTS
 
-__all__ = ["Listed", "Subjects"]
-
 _BATCH: Final = 100
 _MAX_BYTES: Final = 2 << 20
 _Columns = tuple[str, str, str, str, str, str, int, int]

@@ -45,8 +45,6 @@ from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.times import duration
 
-__all__ = ["CHECKPOINTS", "CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactStore", "Upload", "WriteRight"]
-
 PART: Final = 8 << 20
 CHECKPOINTS: Final = ("ckpt-a", "ckpt-b")
 KINDS: Final = ("bundle", "result", "log", SHARED_KIND, *APART_KINDS, *CHECKPOINTS)

@@ -16,8 +16,6 @@ from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.errors import UnavailableError
 from keyquorum_core.times import duration
 
-__all__ = ["Deadlines"]
-
 _TAKEN_SECONDS: Final = 10
 """How long a worker may take to report that it has received a job. Then the next one gets it."""
 _MASS_START: Final = 8

@@ -17,8 +17,6 @@ from keyquorum_coordinator.storage.grouped import GroupedWrites
 from keyquorum_coordinator.storage.plain import marks, within
 from keyquorum_core.cache import Cache
 
-__all__ = ["Heartbeats"]
-
 _KEPT: Final = 100_000
 _BUSY: Final = 4
 """After a transaction with this many reports, the next one waits for more."""

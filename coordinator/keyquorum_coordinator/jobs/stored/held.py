@@ -13,8 +13,6 @@ from keyquorum_coordinator.storage.plain import Statements
 from keyquorum_coordinator.storage.review_tables import HeldRow
 from keyquorum_core.datasets.review import Lock, read_start
 
-__all__ = ["decisions_for", "lock_of", "note_held"]
-
 _DECISIONS = "SELECT decision FROM held_results WHERE job_id = ? AND reader = ?"
 
 

@@ -16,8 +16,6 @@ from keyquorum_coordinator.jobs.stored.states import UNFINISHED, JobState
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_core.errors import MalformedError, Reason, StateError
 
-__all__ = ["check_sizes", "holder_of", "replace_rivals", "require_free"]
-
 _SIZE: Final = 32
 
 

@@ -19,16 +19,6 @@ from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.interim import CHECKPOINT_KINDS, MAX_PIECE
 from keyquorum_core.job.ranks import kind_of
 
-__all__ = [
-    "LogPiece",
-    "append_piece",
-    "checkpoints_of",
-    "distrust_checkpoints",
-    "drop_pieces",
-    "made_progress",
-    "pieces_after",
-]
-
 MAX_LOG_BYTES: Final = 64 << 20
 """The size of a job's live log, over all attempts."""
 MAX_PIECES: Final = 100_000

@@ -33,15 +33,6 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.release.key_request import KeyRequest, open_request, peek_request
 
-__all__ = [
-    "decision_of",
-    "denial_of_release",
-    "denial_of_submission",
-    "denying_decision",
-    "result_leaf",
-    "submission_leaf",
-]
-
 _DECIDED = ("policy_sha256", "policy_version", "decision_sha256")
 _EVIDENCE = "SELECT evidence FROM releases WHERE job_id = ? AND worker = ?"
 _WITHOUT_ERROR = {

@@ -34,29 +34,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.times import duration, moment
 from keyquorum_runtime import tracing
 
-__all__ = [
-    "MAX_CREDITS",
-    "MAX_EVENTS_PER_ATTEMPT",
-    "append",
-    "cancel",
-    "check_quarantine",
-    "claim",
-    "claim_again",
-    "credit_progress",
-    "expired",
-    "is_news",
-    "lose_rank",
-    "move",
-    "not_found",
-    "not_held",
-    "pass_through",
-    "quarantine_of",
-    "row_of",
-    "take_all",
-    "take_away",
-    "vacate",
-]
-
 MAX_DETAIL = 1024
 MAX_EVENTS_PER_ATTEMPT = 1000
 """After this many events per attempt, a worker's reports only count as signs of life. State changes are always

@@ -27,8 +27,6 @@ from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["locate", "place"]
-
 _URLS: Final = 32
 
 

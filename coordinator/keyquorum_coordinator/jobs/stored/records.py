@@ -9,8 +9,6 @@ from keyquorum_coordinator.storage.database import EventRow, JobRow
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["StoredJob", "StoredJobEvent", "bare", "event_of", "job_of"]
-
 
 @dataclass(frozen=True, slots=True)
 class StoredJob:

@@ -14,8 +14,6 @@ from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 
-__all__ = ["Report", "store_all"]
-
 _HAS_RANKS = select(SeatRow.rank).where(SeatRow.job_id == JobRow.job_id).exists()
 _JOBS = select(JobRow, _HAS_RANKS).where(JobRow.job_id.in_(bindparam("jobs")))
 

@@ -22,23 +22,6 @@ from keyquorum_core.datasets.review import framed, read_frame
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.ranks import MAX_SEALED_NOTE, Card
 
-__all__ = [
-    "Said",
-    "as_seated",
-    "at_work",
-    "clear",
-    "holds",
-    "listed",
-    "names",
-    "of_held_jobs",
-    "of_job",
-    "outdated",
-    "said",
-    "say",
-    "taken",
-    "withdraw",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Said:

@@ -25,8 +25,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_runtime.waiting import to_the_end
 
-__all__ = ["SMALL_BYTES", "Places", "places_of", "read_small", "states_of", "store_with"]
-
 T = TypeVar("T")
 
 _READ_SECONDS: Final = 1.0

@@ -12,19 +12,6 @@ from types import MappingProxyType
 
 from keyquorum_core.errors import Reason, StateError
 
-__all__ = [
-    "FINAL",
-    "HELD",
-    "MAX_ATTEMPTS",
-    "MOVES",
-    "UNFINISHED",
-    "WAITING",
-    "JobState",
-    "after_silence",
-    "check_move",
-    "is_legal",
-]
-
 MAX_ATTEMPTS = 3
 """After this many attempts by workers, the job has failed."""
 

@@ -42,8 +42,6 @@ from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_runtime.waiting import to_the_end
 
-__all__ = ["Also", "JobStore", "NewJob", "all_of", "load_job"]
-
 MAX_EVENTS_PER_READ = 200
 _MAX_COUNTED = 10_000
 _BUSY = 4  # after a transaction with this many reports, the next one waits for more

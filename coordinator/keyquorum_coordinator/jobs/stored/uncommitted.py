@@ -15,17 +15,6 @@ from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
 from keyquorum_core.errors import RETRY_AFTER, Reason, RefusedError, UnavailableError
 from keyquorum_core.times import duration
 
-__all__ = [
-    "ABANDONED_SECONDS",
-    "CUT_SECONDS",
-    "IDLE_SECONDS",
-    "abandoned",
-    "require_room",
-    "touch",
-    "upload_awaited",
-    "why_expired",
-]
-
 IDLE_SECONDS: Final = 120
 """After this time without progress, an uncommitted job does not count towards its owner's limit."""
 CUT_SECONDS: Final = 300

@@ -21,19 +21,6 @@ from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow,
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
 
-__all__ = [
-    "CHUNK",
-    "ArtifactState",
-    "Known",
-    "Part",
-    "Upload",
-    "WriteRight",
-    "begin_generation",
-    "object_path",
-    "parts_of",
-    "state_of",
-]
-
 T = TypeVar("T")
 
 CHUNK: Final = 1 << 20

@@ -16,8 +16,6 @@ from keyquorum_core.ledger.tiles import MAX_BUNDLE, TILE_WIDTH, EntryBundle, dec
 from keyquorum_runtime.disk.files import local_folder, read_bytes
 from keyquorum_runtime.web.blocking import request
 
-__all__ = ["AuditorsCopy"]
-
 _SECONDS: Final = 120.0  # for a whole file
 
 

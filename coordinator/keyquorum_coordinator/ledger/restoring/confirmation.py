@@ -47,8 +47,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks
 
-__all__ = ["Confirmation", "State"]
-
 State: TypeAlias = Literal["current", "asking", "standby", "behind", "forked"]
 
 _ANSWER_SECONDS: Final = 5.0

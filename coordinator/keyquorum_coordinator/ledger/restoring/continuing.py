@@ -37,8 +37,6 @@ from keyquorum_core.ledger.tiles import TILE_WIDTH, EntryBundle, decode_bundle, 
 from keyquorum_runtime.disk.atomic import replace_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["FIRST_LEAF", "Continued", "continue_log"]
-
 _MEMBERS: Final = ("log_key", "ledger_database", "ledger_checkpoint", "ledger_tiles")
 _BATCH: Final = 1024
 FIRST_LEAF: Final = b"continuation"

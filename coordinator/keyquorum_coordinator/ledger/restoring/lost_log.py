@@ -25,8 +25,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Report", "change_id", "enter_lost_changes", "in_order", "with_request_ids"]
-
 _ANSWER_SECONDS: Final = 10.0
 _PAGE: Final = 2048
 """The leaves that are taken from one answer. An honest custodian sends no more."""

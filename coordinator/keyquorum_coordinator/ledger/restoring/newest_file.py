@@ -17,8 +17,6 @@ from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["is_from_backup", "keep_newest", "note_restore", "pending_restore_id", "read_newest"]
-
 _NAME: Final = "ledger-newest.checkpoint"
 _RESTORED: Final = "ledger-restored.checkpoint"
 

@@ -23,8 +23,6 @@ from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Holder", "Recovery", "uninterrupted"]
-
 _ANSWER_SECONDS: Final = 10.0
 _SECONDS_PER_LEAF: Final = 0.01
 _MAX_BYTES: Final = 64 << 20

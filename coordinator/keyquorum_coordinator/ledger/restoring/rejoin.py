@@ -31,8 +31,6 @@ from keyquorum_runtime.tls.connections import MAX_MESSAGE
 if TYPE_CHECKING:
     from keyquorum_protos.v1.restoration_pb2_grpc import RestorationAsyncStub
 
-__all__ = ["Vouching"]
-
 T = TypeVar("T")
 _TIMEOUT: Final = 20.0
 _MAX_CARRIED: Final = MAX_MESSAGE - (1 << 20)

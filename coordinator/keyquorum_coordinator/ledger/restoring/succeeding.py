@@ -32,8 +32,6 @@ from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["begin_as_successor"]
-
 _ANSWER_SECONDS: Final = 10.0
 _PAUSE_SECONDS: Final = 1.0
 _LATE_SECONDS: Final = 5.0

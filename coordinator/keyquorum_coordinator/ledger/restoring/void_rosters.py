@@ -18,8 +18,6 @@ from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["repeat_void_rosters"]
-
 
 async def repeat_void_rosters(sequencer: Sequencer, contents: Contents, own: Roster, now: int) -> bool:
     """Give each roster up to ``own`` a leaf after that of its predecessor. Returns false while the database lacks one

@@ -16,8 +16,6 @@ from keyquorum_coordinator.storage.plain import plain_transaction
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 
-__all__ = ["CheckpointStore"]
-
 FORMAT = 1
 
 

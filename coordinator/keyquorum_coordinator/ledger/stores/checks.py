@@ -8,8 +8,6 @@ from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import Tile
 
-__all__ = ["busy", "check_root", "check_sizes", "not_confirmed", "tiles_ahead", "used_before"]
-
 
 def check_sizes(size: int, stored: Stored) -> None:
     """Raises :class:`StateError` if the leaf store or the checkpoint store was rolled back."""

@@ -15,8 +15,6 @@ from keyquorum_core.ledger.merkle import HASH_SIZE, leaf_hash
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import TILE_WIDTH, Tile, decode_tile, tile_width
 
-__all__ = ["Addition", "Edge"]
-
 
 class Addition:
     """The tree with new leaves that are not part of the edge yet."""

@@ -26,8 +26,6 @@ from keyquorum_coordinator.storage.engine import lock_key
 from keyquorum_coordinator.storage.plain import Statements, marks, plain_transaction, single_query
 from keyquorum_core.errors import Reason, StateError
 
-__all__ = ["FORMAT", "LeafStore", "MovedError", "Stored"]
-
 FORMAT = 1
 _IDS_PER_QUERY = 500
 _LOCK_WAIT_MS = 2000

@@ -10,8 +10,6 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from keyquorum_coordinator.storage.engine import database_file, lock_key, make_engine, use_disk_space, writing
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["SqlStore"]
-
 
 class SqlStore:
     """One log in one database. Methods block. ``what`` names the database in error messages."""

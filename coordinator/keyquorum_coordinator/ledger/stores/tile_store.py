@@ -15,8 +15,6 @@ from keyquorum_coordinator.storage.errors import cause_of
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.tiles import MAX_BUNDLE, TILE_WIDTH, EntryBundle, Tile, decode_bundle
 
-__all__ = ["TileObjects", "TileStore"]
-
 T = TypeVar("T")
 
 

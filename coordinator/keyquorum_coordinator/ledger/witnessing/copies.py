@@ -30,8 +30,6 @@ from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["MAX_TAIL", "Copies", "fit_one_message"]
-
 KEPT_LEAVES: Final = 65_536
 """How many of the newest leaves custodians keep."""
 _AT_ONCE: Final = 16 * TILE_WIDTH

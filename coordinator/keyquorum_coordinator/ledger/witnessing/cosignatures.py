@@ -23,8 +23,6 @@ from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.notes import NoteSignature
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Cosignatures", "Cosigned", "merged", "together"]
-
 _KEEP_SECONDS: Final = 60
 _IN_ONE_NOTE: Final = 7
 

@@ -8,8 +8,6 @@ from keyquorum_core.ledger.notes import NoteSignature
 from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Quorum
 
-__all__ = ["are_enough", "chosen", "in_step"]
-
 _IN_STEP_SECONDS = 10  # twice this is less than the least `max_cosignature_age`
 
 

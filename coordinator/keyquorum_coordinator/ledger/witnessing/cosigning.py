@@ -28,7 +28,8 @@ from dataclasses import replace
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release, Rest
 from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
+from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigners import are_enough, chosen, in_step
@@ -44,8 +45,6 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import Question
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["Witnesses"]
 
 _SLOW_SECONDS = 0.2  # after this time, a proof no longer waits for more than a quorum
 _RETRY_SECONDS = 0.5

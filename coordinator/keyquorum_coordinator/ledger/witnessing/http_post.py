@@ -12,8 +12,6 @@ from keyquorum_core.times import duration
 from keyquorum_runtime.web.route import Route
 from keyquorum_runtime.web.streams import HttpStream
 
-__all__ = ["Answer", "post"]
-
 
 @dataclass(frozen=True, slots=True)
 class Answer:

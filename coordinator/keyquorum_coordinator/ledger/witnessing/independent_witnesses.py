@@ -25,8 +25,6 @@ from keyquorum_core.ledger.notes import MAX_NOTE, parse_signature_lines
 from keyquorum_core.operators.roster_entries import IndependentWitness
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["IndependentWitnesses", "WitnessState"]
-
 _SECONDS: Final = 20.0
 _HURRY_SECONDS: Final = 5.0
 _ATTEMPTS: Final = 3

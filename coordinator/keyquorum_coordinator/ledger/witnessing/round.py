@@ -11,8 +11,6 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["Round"]
-
 _ROUND_SECONDS = 5.0
 
 

@@ -15,10 +15,8 @@ from typing import Final
 
 from keyquorum_coordinator.custodians.fanout import Release
 from keyquorum_coordinator.custodians.release_stream import MAX_GROUP
-from keyquorum_coordinator.ledger.sequencer import Entry
+from keyquorum_coordinator.ledger.log import Entry
 from keyquorum_protos.v1 import custodian_pb2 as pb
-
-__all__ = ["Held", "Spares"]
 
 GATHER: Final = 0.25
 """Seconds after a custodian got held requests, for which the next ones wait for each other."""

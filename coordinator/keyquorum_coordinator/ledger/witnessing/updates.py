@@ -11,13 +11,12 @@ from dataclasses import dataclass, field
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
+from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, fit_one_message
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures, Cosigned, merged
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare
 from keyquorum_protos.v1 import custodian_pb2 as pb
-
-__all__ = ["Update", "Updates"]
 
 _REMEMBERED = 256
 _VOUCH_AGAIN = 30

@@ -17,8 +17,6 @@ from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.index.tables import PositionRow, RecordRow
 from keyquorum_runtime.blocks.records import Row, generation_at
 
-__all__ = ["GENERATION", "begin_generation", "generation_of", "is_generation_row", "restore_id_in"]
-
 GENERATION: Final = "generation"
 """The name of its row in the table of positions."""
 _RESTORE: Final = "restore"

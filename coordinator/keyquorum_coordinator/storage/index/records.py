@@ -32,8 +32,6 @@ from keyquorum_runtime.blocks.records import Record, RecordName
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
-__all__ = ["Records", "newest_number"]
-
 _AT_ONCE: Final = 64
 _REMEMBERED: Final = 4096
 _PARALLEL: Final = 4

@@ -7,8 +7,6 @@ from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["LossRow", "PositionRow", "RecordRow", "TopicRow", "ValidChangeRow"]
-
 
 class RecordRow(Base):
     """A record of one thing. The number 0 means that the thing has changed, and needs a new record.

@@ -49,29 +49,6 @@ from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, Servi
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.blocks.records import Row, Value
 
-__all__ = [
-    "CHANGE",
-    "DATA_SET",
-    "EPOCH",
-    "GRANT",
-    "JOB",
-    "KINDS",
-    "MAILBOX",
-    "POLICY",
-    "REQUEST",
-    "ROSTER",
-    "SERVICE",
-    "Kind",
-    "Tables",
-    "Thing",
-    "changed",
-    "check_rows",
-    "delete_all",
-    "delete_rows",
-    "replace_rows",
-    "rows_of",
-]
-
 Tables = Mapping[str, Sequence[Row]]
 _CHANGED: Final = "INSERT INTO records (kind, id, number, settled) VALUES (?, ?, 0, ?) ON CONFLICT DO NOTHING"
 _COUNTER: Final = TelemetryRow.__table__.c.number

@@ -29,8 +29,6 @@ from keyquorum_coordinator.storage.versions.bucket import (
     send,
 )
 
-__all__ = ["AzureBucket", "parse_blobs"]
-
 _API_VERSION: Final = "2021-08-06"
 _KEY_VARIABLES: Final = ("AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY", "AZURE_STORAGE_MASTER_KEY")
 _STANDARD_HEADERS: Final = 11

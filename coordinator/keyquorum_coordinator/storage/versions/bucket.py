@@ -15,19 +15,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_runtime.web.authorities import trusting
 from keyquorum_runtime.web.blocking import request
 
-__all__ = [
-    "VALIDITY",
-    "Bucket",
-    "Page",
-    "Version",
-    "delete_each",
-    "encode_query",
-    "invalid_listing",
-    "parse_refusal",
-    "parse_xml",
-    "send",
-]
-
 VALIDITY: Final = timedelta(minutes=15)
 """Of a signed URL."""
 _SECONDS: Final = 20.0

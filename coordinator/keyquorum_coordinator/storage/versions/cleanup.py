@@ -30,8 +30,6 @@ from keyquorum_coordinator.storage.versions.gcs import GcsBucket
 from keyquorum_coordinator.storage.versions.s3 import S3Bucket
 from keyquorum_runtime.blocks.records import RecordName
 
-__all__ = ["Cleanup"]
-
 _HEALTH: Final = "health/"
 """The folder of probes. Their old versions reveal nothing, so the status does not mention them."""
 _PROBE: Final = f"{_HEALTH}versioning"

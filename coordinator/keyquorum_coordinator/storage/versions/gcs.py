@@ -21,8 +21,6 @@ from keyquorum_coordinator.storage.versions.bucket import (
 )
 from keyquorum_coordinator.storage.versions.s3 import Dialect, parse_page
 
-__all__ = ["GcsBucket"]
-
 _GCS: Final = Dialect(
     "ListBucketResult", "Generation", {"marker": "NextMarker", "generation-marker": "NextGenerationMarker"}
 )

@@ -28,8 +28,6 @@ from keyquorum_coordinator.storage.versions.bucket import (
 )
 from keyquorum_runtime.blocks.checks import content_md5
 
-__all__ = ["Dialect", "S3Bucket", "parse_page"]
-
 
 class Dialect(NamedTuple):
     """The names in a listing of S3, or of a service that imitates it."""

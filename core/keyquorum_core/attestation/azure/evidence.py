@@ -14,8 +14,6 @@ from keyquorum_core.attestation.tpm2.verify import MAX_EVIDENCE_BYTES, Tpm2Evide
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 
-__all__ = ["PCRS", "AzureEvidence"]
-
 PCRS = 24
 _PCR_BYTES = 32
 _WHAT = "Azure evidence"

@@ -32,8 +32,6 @@ from keyquorum_core.attestation.roles import AcceptedImage, common_roles, end_of
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["TYPES"]
-
 
 class _Azure(EvidenceType[AzureReferenceValues]):
     def __init__(self, name: str, chip: str) -> None:

@@ -24,8 +24,6 @@ from keyquorum_core.attestation.formats.base64url import decode
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["AZ_SNP", "AZ_TDX", "MAGIC", "HclReport", "parse_hcl"]
-
 AZ_SNP, AZ_TDX = "az-snp-vtpm", "az-tdx-vtpm"
 MAGIC = b"HCLA"
 

@@ -11,8 +11,6 @@ from keyquorum_core.attestation.tdx.reference import TdxReferenceValues
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["AzureReferenceValues"]
-
 _WHAT = "Azure reference values"
 _BOOT_CODE = 4
 

@@ -26,8 +26,6 @@ from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
 from keyquorum_core.attestation.tpm2.verify import VerifiedQuote, qualifying_data, verify_parsed
 from keyquorum_core.errors import Reason
 
-__all__ = ["check_binding", "check_claims", "evaluate", "verify_vtpm"]
-
 _FIRMWARE_PCRS = 8  # the operating system extends higher PCRs without writing to the firmware's log
 _TD_REPORT_DATA, _TD_INFO = slice(128, 192), 512
 

@@ -7,8 +7,6 @@ from contextlib import suppress
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["decode", "encode"]
-
 
 def encode(data: bytes) -> str:
     """``data`` without padding."""

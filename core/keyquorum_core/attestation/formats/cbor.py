@@ -13,8 +13,6 @@ from typing import TypeAlias
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Tagged", "Value", "item_size", "loads"]
-
 _INDEFINITE = 31
 _BREAK = 0xFF
 _MAX_ITEMS = 4096

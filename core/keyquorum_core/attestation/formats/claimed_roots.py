@@ -15,8 +15,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["any_root", "certificates_of", "decoded", "pem_certificates"]
-
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")
 
 

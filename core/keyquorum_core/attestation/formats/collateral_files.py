@@ -19,20 +19,6 @@ from keyquorum_core.encoding.names import check
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "INTEL_MEMBERS",
-    "MAX_OCSP_AGE",
-    "NAME",
-    "CollateralFiles",
-    "Span",
-    "certificates_in",
-    "crl_in",
-    "json_in",
-    "kind_of",
-    "reading",
-    "span_of",
-]
-
 _WEEK: Final = 7 * 86400
 MAX_OCSP_AGE: Final = _WEEK
 """How many seconds after its update an OCSP response is accepted at most."""

@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["BITS", "BOOLEAN", "INTEGER", "OCTETS", "OID", "SEQUENCE", "SET", "Element", "first", "invalid", "one"]
-
 BOOLEAN, INTEGER, BITS, OCTETS, OID, SEQUENCE, SET = 0x01, 0x02, 0x03, 0x04, 0x06, 0x30, 0x31
 _MAX_NUMBER_BYTES = 64
 

@@ -18,8 +18,6 @@ from keyquorum_core.attestation.formats.base64url import decode
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["CURVES", "MAX_TOKEN", "Key", "Token", "key_of_jwk"]
-
 MAX_TOKEN = 60_000
 CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 _HASHES = {"256": hashes.SHA256(), "384": hashes.SHA384(), "512": hashes.SHA512()}

@@ -7,8 +7,6 @@ from collections.abc import Collection, Iterable
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_ROOTS", "bad", "hex_values", "one_of", "pinned_roots", "unique", "until"]
-
 MAX_ROOTS = 64
 
 

@@ -23,25 +23,6 @@ from dataclasses import dataclass
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = [
-    "EV_ACTION",
-    "EV_EFI_ACTION",
-    "EV_EFI_GPT_EVENT",
-    "EV_EFI_GPT_EVENT2",
-    "EV_EFI_VARIABLE_AUTHORITY",
-    "EV_EFI_VARIABLE_BOOT",
-    "EV_EFI_VARIABLE_BOOT2",
-    "EV_EFI_VARIABLE_DRIVER_CONFIG",
-    "EV_NO_ACTION",
-    "EV_OMIT_BOOT_DEVICE_EVENTS",
-    "EV_SEPARATOR",
-    "EV_S_CRTM_VERSION",
-    "MAX_EVENT_LOG_BYTES",
-    "VARIABLE",
-    "LoggedEvent",
-    "TcgEventLog",
-]
-
 MAX_EVENT_LOG_BYTES = 256 << 10
 
 EV_NO_ACTION = 0x3

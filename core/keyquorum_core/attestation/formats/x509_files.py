@@ -12,8 +12,6 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-__all__ = ["PEM", "PEM_CRL", "as_der", "is_pem", "load_certificates", "load_crl"]
-
 PEM: Final = b"-----BEGIN"
 PEM_CRL: Final = b"-----BEGIN X509 CRL"
 

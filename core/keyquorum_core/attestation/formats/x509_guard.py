@@ -11,8 +11,6 @@ from cryptography.exceptions import UnsupportedAlgorithm
 
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["x509_guard"]
-
 _ERRORS = (
     ValueError,
     TypeError,

@@ -33,17 +33,6 @@ from keyquorum_core.attestation.roles import Roles, common_roles
 from keyquorum_core.errors import Reason
 from keyquorum_core.times import moment
 
-__all__ = [
-    "NITRO",
-    "AppraisedDocument",
-    "appraise",
-    "check_can_bind",
-    "check_challenge",
-    "check_debug",
-    "check_report_data",
-    "evaluate",
-]
-
 NITRO = "nitro"
 
 

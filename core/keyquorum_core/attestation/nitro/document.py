@@ -20,8 +20,6 @@ from types import MappingProxyType
 from keyquorum_core.attestation.formats.cbor import Tagged, Value, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_DOCUMENT_BYTES", "PCR_BYTES", "Document", "parse_document"]
-
 MAX_DOCUMENT_BYTES = 32 << 10
 PCR_BYTES = 48
 

@@ -33,8 +33,6 @@ from keyquorum_core.attestation.roots import (
     AWS_NITRO_ROOTS,
 )
 
-__all__ = ["TYPES"]
-
 
 class _Nitro(EvidenceType[NitroReferenceValues]):
     def read_section(self, value: object) -> NitroReferenceValues:

@@ -11,8 +11,6 @@ from keyquorum_core.attestation.roles import Roles, read_roles
 from keyquorum_core.attestation.roots import AWS_NITRO_ROOTS
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["REQUIRED_PCRS", "NitroImage", "NitroReferenceValues"]
-
 REQUIRED_PCRS = (0, 1, 2)
 
 _WHAT = "Nitro reference values"

@@ -39,8 +39,6 @@ from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import between, moment
 
-__all__ = ["CLOCK_SKEW", "Document", "VerifiedDocument", "parse_document", "verify"]
-
 CLOCK_SKEW = 60
 """How many seconds a document's time can be ahead of this clock."""
 

@@ -61,8 +61,6 @@ from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS, NVIDIA_RIM_ROO
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.times import moment
 
-__all__ = ["AppraisedGpus", "appraise", "check_settings", "evaluate"]
-
 
 @dataclass(frozen=True, slots=True)
 class AppraisedGpus:

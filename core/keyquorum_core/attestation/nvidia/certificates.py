@@ -46,19 +46,6 @@ from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import moment
 
-__all__ = [
-    "DEVICE_INFO",
-    "FWID_COMPOSITE",
-    "FWID_TCB_INFO",
-    "Certificate",
-    "Device",
-    "check_validity",
-    "claimed_serial",
-    "read_certificates",
-    "verify_chain",
-    "verify_device",
-]
-
 DEVICE_CHAIN = range(5, 6)
 DEVICE_INFO = "1.3.6.1.4.1.412.274.1"
 """The OID of DMTF's device info, an "other name" (DSP0274 §10.8): ``Manufacturer:Product:SerialNumber``."""

@@ -26,8 +26,6 @@ from keyquorum_core.attestation.nvidia import report as gpu_report
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.nvidia.ocsp import looks_like_ocsp
 
-__all__ = ["ENDORSER", "device_chains", "ocsp_names", "rim_names"]
-
 
 def rim_names(item: EvidenceItem) -> list[str]:
     shown = GpuEvidence.parse(item.evidence)

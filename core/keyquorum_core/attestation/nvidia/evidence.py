@@ -14,8 +14,6 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_GPUS", "PRODUCTION", "GpuEvidence", "NvidiaSettings", "ShownGpu"]
-
 MAX_GPUS = 16
 PRODUCTION = "production"
 

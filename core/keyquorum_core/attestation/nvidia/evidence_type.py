@@ -38,8 +38,6 @@ from keyquorum_core.attestation.roots import (
 )
 from keyquorum_core.errors import Reason
 
-__all__ = ["TYPES"]
-
 _IN_XML = re.compile(rb"X509Certificate>([A-Za-z0-9+/=\s]+)</")
 
 

@@ -38,9 +38,6 @@ from keyquorum_core.attestation.nvidia.certificates import Certificate
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import moment
 
-__all__ = ["Revocation", "looks_like_ocsp", "require_responses", "verify_revocation"]
-
-
 _MAX_BYTES = 16 << 10
 _MAX_RESPONSES = 128
 _ASSUMED_NEXT_UPDATE = 3600

@@ -11,8 +11,6 @@ from keyquorum_core.attestation.formats.reference_members import bad, one_of, pi
 from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS, NVIDIA_RIM_ROOTS
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["NvidiaReferenceValues"]
-
 _WHAT = "NVIDIA reference values"
 _MAX_VERSIONS = 1024
 _MAX_GRACE = 256

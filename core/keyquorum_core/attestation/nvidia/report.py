@@ -31,24 +31,6 @@ from typing import NamedTuple
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "DIGEST_BYTES",
-    "MAX_REPORT_BYTES",
-    "NONCE_BYTES",
-    "PDI_BYTES",
-    "REQUEST_BYTES",
-    "SIGNATURE_BYTES",
-    "Block",
-    "Exchange",
-    "Field",
-    "OpaqueData",
-    "Report",
-    "parse_exchange",
-    "parse_report",
-    "pdis",
-    "read_report",
-]
-
 MAX_REPORT_BYTES = 0x2000
 """The maximum size in the driver's interface (``NVML_CC_GPU_ATTESTATION_REPORT_SIZE``)."""
 REQUEST_BYTES = 37

@@ -48,8 +48,6 @@ from keyquorum_core.attestation.nvidia.certificates import Certificate, check_va
 from keyquorum_core.attestation.roots import NVIDIA_RIM_ROOTS
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["MAX_RIM_BYTES", "Golden", "MinimumSvn", "Rim", "looks_like_rim", "verify_rim"]
-
 MAX_RIM_BYTES = 128 << 10
 
 _SWID = "{http://standards.iso.org/iso/19770/-2/2015/schema.xsd}"

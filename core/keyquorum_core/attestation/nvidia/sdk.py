@@ -11,8 +11,6 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["looks_like_list", "read_list", "write_list"]
-
 _WHAT = "evidence of NVIDIA's SDK"
 _PEM = b"-----BEGIN CERTIFICATE-----\n%b-----END CERTIFICATE-----\n"
 _ARCHITECTURES = ("HOPPER", "BLACKWELL", "LS10")

@@ -17,8 +17,6 @@ from keyquorum_core.attestation.nvidia.rim import Rim
 from keyquorum_core.attestation.nvidia.verify import VerifiedGpu, compare_blocks, compare_svns, signer
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["VerifiedSwitch", "check_links", "check_locked", "compare_bios", "verify_switch"]
-
 _GPUS, _SWITCHES = 8, 4  # the only board that has this mode
 _CHIP, _PRODUCT = "LS_10", "LS10"  # in certificates, and in RIMs
 _BIOS = re.compile(rb"[0-9A-F]{2}(?:\.[0-9A-F]{2}){4}")

@@ -55,27 +55,9 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
 from keyquorum_core.attestation.findings import Finding, finding, require
 from keyquorum_core.attestation.nvidia.certificates import Device, check_validity, read_certificates, verify_device
-from keyquorum_core.attestation.nvidia.report import NONCE_BYTES, Block, Exchange, Report, parse_report, read_report
+from keyquorum_core.attestation.nvidia.report import NONCE_BYTES, Block, Exchange, Report, parse_report
 from keyquorum_core.attestation.nvidia.rim import Golden, Rim
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-
-__all__ = [
-    "GoldenMatch",
-    "Report",
-    "VerifiedGpu",
-    "check_distinct",
-    "check_golden",
-    "check_has_nonce",
-    "check_mode",
-    "check_nonce",
-    "compare_blocks",
-    "compare_golden",
-    "compare_svns",
-    "parse_report",
-    "read_report",
-    "signer",
-    "verify",
-]
 
 NVDEC0_INDEX = 35
 

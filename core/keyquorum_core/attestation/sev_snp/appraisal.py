@@ -36,8 +36,6 @@ from keyquorum_core.attestation.sev_snp.verify import VerifiedReport
 from keyquorum_core.errors import Reason
 from keyquorum_core.times import moment
 
-__all__ = ["SEV_SNP", "AppraisedReport", "check_binding", "check_bits", "check_chip", "check_debug", "evaluate"]
-
 SEV_SNP = "sev-snp"
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-__all__ = ["GUEST_POLICY", "PLATFORM_INFO", "POLICY_FLAGS", "describe", "names_of"]
-
 PLATFORM_INFO: Mapping[str, int] = MappingProxyType(
     {
         "SMT_EN": 1 << 0,

@@ -42,16 +42,6 @@ from keyquorum_core.attestation.sev_snp.revocation import Issued
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import moment
 
-__all__ = [
-    "AMD_ARC",
-    "CHAIN_PADDING",
-    "DEVELOPMENT_PREFIX",
-    "Endorsement",
-    "SigningKey",
-    "Validity",
-    "verify_endorsements",
-]
-
 AMD_ARC = "1.3.6.1.4.1.3704.1"
 DEVELOPMENT_PREFIX = "keyquorum DEVELOPMENT "
 """The start of every common name under a development root. Names under AMD's roots do not start with it, so the two

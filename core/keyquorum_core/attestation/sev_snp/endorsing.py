@@ -27,8 +27,6 @@ from keyquorum_core.attestation.sev_snp.revocation import looks_like_crl
 from keyquorum_core.attestation.sev_snp.selection import select_endorsements
 from keyquorum_core.errors import MalformedError
 
-__all__ = ["ENDORSER", "amd_names"]
-
 
 def amd_names(item: EvidenceItem) -> Iterator[list[str]]:
     """Chain, VCEK and CRL, for each product that the chip can be. Reports of version 2 do not name theirs.

@@ -36,8 +36,6 @@ from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.sev_snp.report import parse_report
 from keyquorum_core.attestation.sev_snp.revocation import looks_like_crl, verify_crls
 
-__all__ = ["TYPES", "appraise_report"]
-
 
 class _SevSnp(EvidenceType[SnpReferenceValues]):
     def read_section(self, value: object) -> SnpReferenceValues:

@@ -12,8 +12,6 @@ from collections.abc import Mapping
 from enum import StrEnum
 from types import MappingProxyType
 
-__all__ = ["CPUID_MODELS", "Product"]
-
 
 class Product(StrEnum):
     """A product line of AMD processors. Each has its own root key, and one layout of the TCB."""

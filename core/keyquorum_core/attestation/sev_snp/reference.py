@@ -13,8 +13,6 @@ from keyquorum_core.attestation.sev_snp.bits import GUEST_POLICY, PLATFORM_INFO,
 from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["PLATFORM_INFO", "SnpImage", "SnpReferenceValues", "TcbGrace"]
-
 _WHAT = "SEV-SNP reference values"
 _MAX_IMAGES = 1024
 _MAX_VALUES = 256

@@ -14,18 +14,6 @@ from keyquorum_core.attestation.sev_snp.bits import GUEST_POLICY, POLICY_FLAGS, 
 from keyquorum_core.attestation.sev_snp.certificates import SigningKey
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "CHIP_ID_BYTES",
-    "MEASUREMENT_BYTES",
-    "POLICY_DEBUG",
-    "POLICY_MIGRATION_AGENT",
-    "REPORT_BYTES",
-    "SIGNED_BYTES",
-    "Report",
-    "parse_report",
-    "read_report",
-]
-
 REPORT_BYTES = 0x4A0
 SIGNED_BYTES = 0x2A0
 MEASUREMENT_BYTES = 48

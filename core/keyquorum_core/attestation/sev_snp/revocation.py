@@ -27,8 +27,6 @@ from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import between, moment
 
-__all__ = ["Issued", "SnpRevocation", "looks_like_crl", "verify_crls"]
-
 _PSS = padding.PSS(mgf=padding.MGF1(hashes.SHA384()), salt_length=48)
 _MAX_CRL_BYTES = 64 << 10
 _MAX_CRLS = 2

@@ -22,8 +22,6 @@ from keyquorum_core.attestation.sev_snp.report import Report, parse_report
 from keyquorum_core.attestation.sev_snp.revocation import looks_like_crl
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["select_endorsements"]
-
 _NOT_SIGNED = (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError)
 
 

@@ -39,8 +39,6 @@ from keyquorum_core.attestation.tdx.verify import PPID_BYTES, VerifiedQuote, che
 from keyquorum_core.errors import Reason
 from keyquorum_core.times import moment
 
-__all__ = ["TDX", "UP_TO_DATE", "AppraisedQuote", "about_attributes", "about_log", "check_binding", "evaluate"]
-
 TDX = "tdx"
 UP_TO_DATE = "UpToDate"
 

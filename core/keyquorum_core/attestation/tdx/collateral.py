@@ -30,8 +30,6 @@ from keyquorum_core.attestation.tdx.quote import MAX_COLLATERAL_BYTES
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["Chain", "Collateral", "parse_collateral", "parse_pck_chain"]
-
 _WHAT = "TDX collateral"
 _MAX_CHAIN = 16 << 10
 _MAX_CRL = 128 << 10

@@ -26,8 +26,6 @@ from keyquorum_core.attestation.tdx.quote import Quote, parse_quote
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["ENDORSER", "intel_names", "ppid_in"]
-
 # The OID 1.2.840.113741.1.13.1.4 and its value of six bytes, in DER.
 _FMSPC: Final = re.compile(re.escape(bytes.fromhex("060a2a864886f84d010d01040406")) + b"(.{6})", re.DOTALL)
 # The OID 1.2.840.113741.1.13.1.1 and its value of sixteen bytes.

@@ -33,8 +33,6 @@ from keyquorum_core.attestation.tdx.quote import parse_quote
 from keyquorum_core.attestation.tdx.reference import TdxReferenceValues
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["TYPES", "appraise_quote"]
-
 
 class _Tdx(EvidenceType[TdxReferenceValues]):
     def read_section(self, value: object) -> TdxReferenceValues:

@@ -19,8 +19,6 @@ from cryptography import x509
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["Levels", "find_levels"]
-
 Level = Mapping[str, Any]
 
 _BEST_FIRST = (

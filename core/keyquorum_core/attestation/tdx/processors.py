@@ -9,8 +9,6 @@ from __future__ import annotations
 from types import MappingProxyType
 from typing import Final
 
-__all__ = ["INTEL_MODELS", "intel_generation"]
-
 INTEL_MODELS: Final = MappingProxyType(
     {
         "806f": "SapphireRapids",

@@ -19,16 +19,6 @@ from dataclasses import dataclass
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = [
-    "MAX_COLLATERAL_BYTES",
-    "MAX_QUOTE_BYTES",
-    "MEASUREMENT_BYTES",
-    "RTMR_COUNT",
-    "TD_ATTRIBUTES",
-    "Quote",
-    "parse_quote",
-]
-
 MAX_QUOTE_BYTES = 64 << 10
 MAX_COLLATERAL_BYTES = 256 << 10
 """The limit for the collateral that a worker shows with a quote. Workers do not have the library that verifies it."""

@@ -10,8 +10,6 @@ from keyquorum_core.attestation.roles import Roles, read_roles
 from keyquorum_core.attestation.roots import INTEL_ROOTS
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["EXCEPTABLE", "TcbException", "TdxImage", "TdxReferenceValues"]
-
 EXCEPTABLE = frozenset(
     {
         "SWHardeningNeeded",

@@ -16,8 +16,6 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["MAX_AREA_BYTES", "joined_log"]
-
 MAX_AREA_BYTES = 256 << 20
 """How much of a CCEL area is read from a file at most."""
 

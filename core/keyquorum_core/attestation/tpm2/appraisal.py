@@ -32,15 +32,6 @@ from keyquorum_core.attestation.tpm_counters import QuoteState, check_later
 from keyquorum_core.errors import Reason
 from keyquorum_core.times import moment
 
-__all__ = [
-    "TPM2",
-    "AppraisedTpm",
-    "begin",
-    "check_binding",
-    "check_enrolled",
-    "evaluate",
-]
-
 TPM2 = "tpm2"
 
 Value = TypeVar("Value", bytes, int)

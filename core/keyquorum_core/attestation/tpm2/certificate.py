@@ -17,8 +17,6 @@ from datetime import datetime
 
 from keyquorum_core.attestation.formats import der
 
-__all__ = ["BASIC_CONSTRAINTS", "KEY_USAGE", "Certificate", "attributes", "read_certificates"]
-
 BASIC_CONSTRAINTS, KEY_USAGE = "2.5.29.19", "2.5.29.15"
 
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")

@@ -33,8 +33,6 @@ from keyquorum_core.attestation.tpm2.keys import check_ek
 from keyquorum_core.attestation.tpm2.structures import HashAlgorithm, Public, sized
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["Credential", "activate_credential", "kdfa", "kdfe", "make_credential"]
-
 _OAEP_LABEL = b"IDENTITY\0"
 _HASH_OBJECTS: dict[str, hashes.HashAlgorithm] = {
     "sha256": hashes.SHA256(),

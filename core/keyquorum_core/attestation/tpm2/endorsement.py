@@ -40,8 +40,6 @@ from keyquorum_core.attestation.tpm2.certificate import (
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import between, moment
 
-__all__ = ["EkCertificate", "root_fingerprint", "verify_chain", "verify_ek_certificates"]
-
 _MAX_CERTIFICATES = 8
 _MAX_BYTES = 64 << 10
 _RSA, _ECDSA = "1.2.840.113549.1.1", "1.2.840.10045.4"

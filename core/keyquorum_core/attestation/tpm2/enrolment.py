@@ -33,8 +33,6 @@ from keyquorum_core.attestation.tpm2.structures import parse_public
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.times import between, moment
 
-__all__ = ["ENROLMENT_SECONDS", "Candidate", "EnrolledKey", "PendingEnrolment", "challenge"]
-
 ENROLMENT_SECONDS = 300
 _SECRET_BYTES = 32
 

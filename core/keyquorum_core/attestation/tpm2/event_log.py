@@ -27,15 +27,12 @@ from keyquorum_core.attestation.formats.tcg_event_log import (
     EV_OMIT_BOOT_DEVICE_EVENTS,
     EV_S_CRTM_VERSION,
     EV_SEPARATOR,
-    MAX_EVENT_LOG_BYTES,
     VARIABLE,
     LoggedEvent,
     TcgEventLog,
 )
 from keyquorum_core.attestation.tpm2.structures import HASHES, HashAlgorithm, hash_by_id
 from keyquorum_core.errors import Reason, RefusedError
-
-__all__ = ["MAX_EVENT_LOG_BYTES", "Event", "EventLog", "check_event_log", "parse_event_log", "replay", "secure_boot"]
 
 _PCRS = 24
 _FIRMWARE_PCRS = range(8)

@@ -29,8 +29,6 @@ from keyquorum_core.attestation.tpm2.keys import read_key
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
 from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, qualifying_data, verify
 
-__all__ = ["TYPES"]
-
 
 class _Tpm2(EvidenceType[Tpm2ReferenceValues]):
     def read_section(self, value: object) -> Tpm2ReferenceValues:

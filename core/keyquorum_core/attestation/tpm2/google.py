@@ -13,8 +13,6 @@ from keyquorum_core.attestation.tpm2.endorsement import verify_chain
 from keyquorum_core.attestation.tpm2.keys import read_spki
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["GoogleKey", "verify_google_ak"]
-
 _INSTANCE = "1.3.6.1.4.1.11129.2.1.21"
 _SECURITY_PROPERTIES, _IS_PRODUCTION = 0xA0, 0xA1
 

@@ -36,8 +36,6 @@ from keyquorum_core.attestation.tpm2.structures import (
 )
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["HASH_OBJECTS", "PublicKey", "check_ak", "check_ek", "key_of", "read_key", "read_spki", "verify_signature"]
-
 _MAX_SPKI_BYTES = 1024
 _MAX_KEY_TEXT = 4096
 _PEM = re.compile(r"-----BEGIN PUBLIC KEY-----\n([A-Za-z0-9+/=\n]+)\n-----END PUBLIC KEY-----\n?", re.ASCII)

@@ -19,18 +19,6 @@ from keyquorum_core.attestation.tpm2.enrolment import Candidate, PendingEnrolmen
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 
-__all__ = [
-    "MAX_MESSAGE",
-    "answer_bytes",
-    "candidate_bytes",
-    "credential_bytes",
-    "parse_answer",
-    "parse_candidate",
-    "parse_credential",
-    "parse_pending",
-    "pending_bytes",
-]
-
 MAX_MESSAGE = 128 << 10
 _MAX_CERTIFICATES = 8
 _MAX_CERTIFICATE = 16 << 10

@@ -12,8 +12,6 @@ from keyquorum_core.attestation.roles import AcceptedImage, Roles, end_of, read_
 from keyquorum_core.attestation.tpm2.structures import HashAlgorithm, hash_by_name
 from keyquorum_core.encoding.strict_json import Fields
 
-__all__ = ["Tpm2Image", "Tpm2ReferenceValues"]
-
 _WHAT = "TPM reference values"
 _MAX_VALUES = 256
 _MAX_VERSIONS = 256

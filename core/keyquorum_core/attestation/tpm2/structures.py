@@ -18,27 +18,6 @@ from typing import NamedTuple
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = [
-    "AES",
-    "CFB",
-    "ECC",
-    "HASHES",
-    "RSA",
-    "Attributes",
-    "HashAlgorithm",
-    "PcrSelection",
-    "Public",
-    "Quote",
-    "Scheme",
-    "Signature",
-    "hash_by_id",
-    "hash_by_name",
-    "parse_public",
-    "parse_quote",
-    "parse_signature",
-    "sized",
-]
-
 TPM_GENERATED = 0xFF544347
 ATTEST_QUOTE = 0x8018
 _ATTEST_TYPES = range(0x8014, 0x801E)  # TPMI_ST_ATTEST: the types of all attestation commands

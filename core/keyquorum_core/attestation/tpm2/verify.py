@@ -29,7 +29,8 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from keyquorum_core.attestation.tpm2.event_log import MAX_EVENT_LOG_BYTES, Event, check_event_log, secure_boot
+from keyquorum_core.attestation.formats.tcg_event_log import MAX_EVENT_LOG_BYTES
+from keyquorum_core.attestation.tpm2.event_log import Event, check_event_log, secure_boot
 from keyquorum_core.attestation.tpm2.keys import PublicKey, check_ak, read_key, verify_signature
 from keyquorum_core.attestation.tpm2.structures import (
     HashAlgorithm,
@@ -42,8 +43,6 @@ from keyquorum_core.attestation.tpm2.structures import (
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-
-__all__ = ["MAX_EVIDENCE_BYTES", "Tpm2Evidence", "VerifiedQuote", "qualifying_data", "verify", "verify_parsed"]
 
 MAX_EVIDENCE_BYTES = 512 << 10
 

@@ -6,8 +6,6 @@ import hashlib
 
 from keyquorum_core.offline.measure.firmware_volumes import packed_volumes
 
-__all__ = ["CALLING", "SEPARATOR", "extended", "load_options"]
-
 CALLING = b"Calling EFI Application from Boot Option"
 SEPARATOR = bytes(4)
 

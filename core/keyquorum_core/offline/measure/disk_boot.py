@@ -15,8 +15,6 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.offline.measure.direct_boot import CALLING, SEPARATOR
 from keyquorum_core.offline.measure.pe_image import authenticode, sections
 
-__all__ = ["TABLE_BYTES", "boot_events", "partition_event", "register_after"]
-
 _SECTOR = 512
 TABLE_BYTES = 34 * _SECTOR
 """The start of a disk that contains its partition table."""

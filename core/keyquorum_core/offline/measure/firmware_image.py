@@ -16,8 +16,6 @@ from types import MappingProxyType
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["FOUR_GIB", "PAGE_BYTES", "Firmware", "SevSection", "TdvfSection", "parse_firmware"]
-
 FOUR_GIB = 1 << 32
 PAGE_BYTES = 4096
 

@@ -7,8 +7,6 @@ import uuid
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["packed_volumes"]
-
 _LZMA_SECTION = uuid.UUID("ee4e5898-3914-4259-9d6e-dc7bd79403cf").bytes_le + b"\x18\0\x01\0"  # data offset, attributes
 _VOLUME_SECTION = 0x17
 _LONG_SECTION = 0xFFFFFF

@@ -11,8 +11,6 @@ import hashlib
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["authenticode", "authenticode_sha384", "sections"]
-
 _MAX_IMAGE = 1 << 30
 _MAX_SECTIONS = 96
 _PE_OFFSET = 0x3C

@@ -37,8 +37,6 @@ from keyquorum_core.offline.measure.firmware_image import (
 from keyquorum_core.offline.measure.firmware_volumes import packed_volumes
 from keyquorum_core.offline.measure.vmsa import HYPERVISORS, RESET_ADDRESS, vmsa_page
 
-__all__ = ["CPU_MODELS", "DirectBoot", "cpu_signature", "snp_measurement", "takes_unchecked_files"]
-
 _PAGE_INFO = struct.Struct("<48s48sHB5xQ")
 _ZEROS = bytes(48)
 _VMSA_ADDRESS = 0xFFFFFFFFF000

@@ -32,8 +32,6 @@ from keyquorum_core.offline.measure.disk_boot import boot_events, partition_even
 from keyquorum_core.offline.measure.firmware_image import PAGE_BYTES, TdvfSection, parse_firmware
 from keyquorum_core.offline.measure.pe_image import authenticode_sha384
 
-__all__ = ["direct_boot_rtmrs", "disk_boot_rtmrs", "tdx_mrtd", "tdx_rtmrs"]
-
 _CHUNK_BYTES = 256
 _EXTEND, _LATER = 1, 2  # section attributes: MR.EXTEND, PAGE.AUG
 _BOOT_FIRMWARE = 0

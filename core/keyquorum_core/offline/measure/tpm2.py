@@ -13,8 +13,6 @@ from keyquorum_core.offline.measure.disk_boot import boot_events, register_after
 from keyquorum_core.offline.measure.firmware_volumes import packed_volumes
 from keyquorum_core.offline.measure.pe_image import authenticode
 
-__all__ = ["direct_boot_pcrs", "disk_boot_pcrs"]
-
 
 def disk_boot_pcrs(image: bytes, bank: str = "sha256") -> dict[int, bytes]:
     """PCR 2, 4, 9, 11 and 12 after the boot of a unified kernel image. Raises :class:`MalformedError`.

@@ -12,8 +12,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-__all__ = ["HYPERVISORS", "RESET_ADDRESS", "vmsa_page"]
-
 RESET_ADDRESS = 0xFFFFFFF0
 """The address at which the first CPU starts."""
 

@@ -27,8 +27,6 @@ from keyquorum_core.policy.policies import Policy, PolicySet, handle
 from keyquorum_core.policy.syntax import Condition, paths_of, principals_of
 from keyquorum_core.quorum import Custodian, Quorum
 
-__all__ = ["MAX_MODELS", "PolicyFinding", "classifications_of", "dead_policies", "unreleasable"]
-
 MAX_MODELS: Final = 50_000
 """The most requests that are tried for one question."""
 _CLASSIFICATION: Final[Path] = ("resource", "classification")

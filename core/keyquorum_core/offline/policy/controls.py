@@ -18,21 +18,8 @@ from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, is_printable, norma
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
-from keyquorum_core.job.options import DESTINATION
-from keyquorum_core.job.service import ANYWHERE
+from keyquorum_core.job.basics import ANYWHERE, DESTINATION
 from keyquorum_core.policy.lists import LIST_KINDS
-
-__all__ = [
-    "AMD",
-    "CEREMONIES",
-    "GENERATIONS",
-    "Approving",
-    "Control",
-    "Controls",
-    "Inspected",
-    "Preparation",
-    "read_controls",
-]
 
 _CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
 _NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,46}[a-z0-9])?", re.ASCII)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from keyquorum_core.job.service import ANYWHERE
+from keyquorum_core.job.basics import ANYWHERE
 from keyquorum_core.offline.policy.controls import (
     AMD,
     GENERATIONS,
@@ -20,8 +20,6 @@ from keyquorum_core.offline.policy.controls import (
     Inspected,
     Preparation,
 )
-
-__all__ = ["compile_controls"]
 
 
 def compile_controls(controls: Controls) -> dict[str, str]:

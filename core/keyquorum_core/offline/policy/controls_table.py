@@ -8,8 +8,6 @@ from typing import Final
 from keyquorum_core.offline.policy.controls import CEREMONIES, Control, Controls
 from keyquorum_core.times import duration
 
-__all__ = ["table"]
-
 _COLUMNS: Final = (
     "classification", "regions", "providers", "evidence", "minimum TCB", "development hardware", "smallest quorum",
     "logging", "longest job lifetime", "other controls",

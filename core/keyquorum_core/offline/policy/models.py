@@ -30,8 +30,6 @@ from keyquorum_core.policy.facts import MISSING, Entity, Path, Request
 from keyquorum_core.policy.schema import RESOURCES, SCHEMA_TEXT
 from keyquorum_core.policy.syntax import children, paths_of, walk
 
-__all__ = ["MAX_SET", "Domain", "domains", "request_with", "type_of"]
-
 MAX_SET: Final = 8
 """The most constants of which all sets are tried."""
 _OTHER: Final = "…"

@@ -45,8 +45,6 @@ from keyquorum_core.policy.requests import Situation
 from keyquorum_core.policy.schema import ACTIONS
 from keyquorum_core.policy.spelling import normalise_list
 
-__all__ = ["Scenario", "ScenarioOutcome", "read_scenarios", "run"]
-
 MAX_SCENARIOS: Final = 4096
 _NOW: Final = 1_800_000_000
 

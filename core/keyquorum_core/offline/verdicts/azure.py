@@ -17,8 +17,6 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.evidence_files import read_tdx_file
 from keyquorum_core.offline.verdicts.verdict import Verdict, judge_sev_snp, judged, unverified
 
-__all__ = ["judge_azure"]
-
 
 def judge_azure(
     kind: str,

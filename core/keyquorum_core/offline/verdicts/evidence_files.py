@@ -13,8 +13,6 @@ from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.attestation.sev_snp.report import REPORT_BYTES, SIGNED_BYTES, read_report
 from keyquorum_core.encoding.strict_json import Fields, loads
 
-__all__ = ["read_snp_file", "read_tdx_file"]
-
 _SNP, _TDX = "SEV-SNP evidence of Confidential Containers", "TDX evidence"
 _MAX_JSON = 16 << 20
 # The fields of the Rust crate `sev`, versions 6 and 7, with their offsets and sizes in the report.

@@ -16,8 +16,6 @@ from keyquorum_core.attestation.roots import AWS_NITRO_ROOTS
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
 
-__all__ = ["judge_nitro"]
-
 
 def judge_nitro(
     evidence: bytes,

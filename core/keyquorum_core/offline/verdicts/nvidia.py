@@ -34,8 +34,6 @@ from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS, NVIDIA_RIM_ROO
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
 
-__all__ = ["judge_nvidia_gpu"]
-
 
 def judge_nvidia_gpu(
     evidence: bytes,

@@ -19,8 +19,6 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.evidence_files import read_tdx_file
 from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
 
-__all__ = ["judge_tdx"]
-
 
 def judge_tdx(
     evidence: bytes,

@@ -20,8 +20,6 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
 
-__all__ = ["judge_tpm2", "read_evidence"]
-
 
 def read_evidence(data: bytes) -> Tpm2Evidence:
     """Read a worker's JSON, or that of Confidential Containers. Raises the errors of :meth:`Tpm2Evidence.parse`."""

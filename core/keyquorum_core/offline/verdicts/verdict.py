@@ -18,8 +18,6 @@ from keyquorum_core.attestation.sev_snp.selection import select_endorsements
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.offline.verdicts.evidence_files import read_snp_file
 
-__all__ = ["Verdict", "judge_sev_snp", "judged", "located", "unverified"]
-
 
 @dataclass(frozen=True, slots=True)
 class Verdict:

@@ -19,8 +19,6 @@ from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.decide.replacements import gets_seeds, renews_keys
 
-__all__ = ["APPROVED", "REJECTED", "Admin", "category", "follows_roster", "needed_approval", "require_approved"]
-
 APPROVED: Final = "approved"
 REJECTED: Final = "rejected"
 

@@ -17,8 +17,6 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.records import DESTROYED, EpochRow
 
-__all__ = ["check_destroying", "was_stopped"]
-
 
 def check_destroying(seat: Seat, plan: CeremonyPlan) -> None:
     """Check a new plan. Raises ``CEREMONY``, or ``STATE`` if it is too early to destroy the epoch, or if owners

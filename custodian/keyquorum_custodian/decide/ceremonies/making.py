@@ -33,8 +33,6 @@ from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 
-__all__ = ["check_making", "stale"]
-
 _LISTED_BYTES = 200  # more than one epoch takes in a signed list
 
 

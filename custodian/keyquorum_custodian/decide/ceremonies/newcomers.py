@@ -10,8 +10,6 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 
-__all__ = ["is_for_newcomer", "newcomers"]
-
 
 async def is_for_newcomer(seat: Seat, plan: CeremonyPlan) -> bool:
     """Whether a repair is this custodian's first gift to keys that have joined the key in a rotation."""

@@ -18,13 +18,11 @@ from collections.abc import Iterable
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, Kind
-from keyquorum_core.operators.roster import RosterCustodian
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.policy.facts import custodian_entity
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.records import EpochRow
 from keyquorum_custodian.decide.release.policy import Policies
-
-__all__ = ["OwnPolicy"]
 
 
 class OwnPolicy:

@@ -19,8 +19,6 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRow, EpochRow, cannot_give
 
-__all__ = ["check_rebuilding", "require_vouched"]
-
 
 async def check_rebuilding(seat: Seat, plan: CeremonyPlan, envelope: bytes) -> None:
     """Check a new plan. ``envelope`` is the epoch certificate that the plan names.

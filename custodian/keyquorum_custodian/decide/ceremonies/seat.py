@@ -17,7 +17,8 @@ from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_epoch, old_key
-from keyquorum_core.operators.roster import Roster, RosterCustodian, peek_roster
+from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_custodian.decide import rosters
 from keyquorum_custodian.decide.records import (
@@ -29,8 +30,6 @@ from keyquorum_custodian.decide.records import (
     require_not_erased,
 )
 from keyquorum_custodian.decide.views import Sources
-
-__all__ = ["Certified", "Records", "Seat", "Work"]
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -25,8 +25,6 @@ from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
 from keyquorum_custodian.decide.ceremonies.seat import Seat
 from keyquorum_custodian.decide.permits import StepPermit
 
-__all__ = ["check_plan_now", "check_standing", "permit_step"]
-
 
 async def check_plan_now(
     seat: Seat, policy: OwnPolicy, plan: CeremonyPlan, signers: Sequence[str], certificate: bytes, *, known: bool

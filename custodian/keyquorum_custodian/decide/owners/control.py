@@ -15,8 +15,6 @@ from keyquorum_custodian.decide.owners.files import OwnerFiles
 from keyquorum_custodian.decide.owners.names import Names, of_another
 from keyquorum_custodian.decide.views import Sources
 
-__all__ = ["Control"]
-
 T = TypeVar("T")
 
 

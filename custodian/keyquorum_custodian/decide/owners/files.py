@@ -12,8 +12,6 @@ from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
 
-__all__ = ["Added", "AddedByAdmin", "OwnerFiles", "Requests"]
-
 
 class OwnerFiles(Protocol):
     """The owners whom the admin has added, or whose keys have come from the board."""

@@ -18,8 +18,6 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.decide.owners.files import Requests
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["Entry", "listings", "possible_entries"]
-
 
 class Entry(NamedTuple):
     """A request got a name from the list with this leaf and version. In a lost log the leaf is 0."""

@@ -18,8 +18,6 @@ from keyquorum_custodian.decide.owners.files import Requests
 from keyquorum_custodian.decide.owners.holders import possible_entries
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["require_listed", "require_member", "require_not_removed"]
-
 
 def require_member(view: View, name: str, request: str) -> None:
     """Raises :class:`RefusedError`: ``UNKNOWN_OWNER``, and as :meth:`View.document`."""

@@ -21,8 +21,6 @@ from keyquorum_custodian.decide.owners.holders import listings, possible_entries
 from keyquorum_custodian.decide.owners.names import Names, not_inherited
 from keyquorum_custodian.decide.records import Epoch
 
-__all__ = ["NameKeys"]
-
 _NO_ONE: Final = ""
 """The holder of an epoch that is in doubt."""
 

@@ -38,8 +38,6 @@ from keyquorum_custodian.decide.owners.files import OwnerFiles
 from keyquorum_custodian.decide.records import Epoch
 from keyquorum_custodian.decide.views import View, undecided
 
-__all__ = ["Names", "not_inherited", "of_another"]
-
 _Steps = Sequence[tuple[Step, InForce]]
 
 

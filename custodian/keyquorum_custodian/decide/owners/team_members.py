@@ -29,8 +29,6 @@ from keyquorum_custodian.decide.owners.files import Requests
 from keyquorum_custodian.decide.owners.holders import possible_entries
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["TeamMembers"]
-
 
 class TeamMembers:
     """``require_signer`` raises an error for a fingerprint that may be revoked."""

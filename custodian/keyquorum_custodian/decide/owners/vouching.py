@@ -25,8 +25,6 @@ from keyquorum_custodian.decide.owners.files import Requests
 from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["Vouching"]
-
 
 class Vouching:
     """Its checks raise :class:`RefusedError`. ``revocations`` returns those that count now."""

@@ -19,8 +19,6 @@ from keyquorum_core.policy.facts import Approvals, JobFacts
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["Approvers"]
-
 
 @dataclass(frozen=True, slots=True)
 class Approvers:

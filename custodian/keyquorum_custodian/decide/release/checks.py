@@ -57,8 +57,6 @@ from keyquorum_custodian.decide.release.rights import Rights
 from keyquorum_custodian.decide.release.runs import RunRule
 from keyquorum_custodian.decide.release.slots import check_slots
 
-__all__ = ["CHECKS", "Checks", "require_kind_of_key"]
-
 _KEPT_MANIFESTS: Final = 512
 
 

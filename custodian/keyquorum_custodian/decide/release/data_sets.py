@@ -33,8 +33,6 @@ from keyquorum_custodian.decide.release.leaf import LEAF_SKEW
 from keyquorum_custodian.decide.release.own import DataEpochs
 from keyquorum_custodian.decide.release.rights import Rights, require_sealer
 
-__all__ = ["NO_DATA", "DataSets", "OpenedKeys", "read_data", "require_authentic"]
-
 _KEPT: Final = 32
 _ANY_JOB: Final = "0" * 64  # release 0.2 did not say for which job it sealed a key
 

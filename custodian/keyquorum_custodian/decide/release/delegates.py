@@ -40,8 +40,6 @@ from keyquorum_core.workloads import (
 from keyquorum_custodian.decide.owners.control import Control
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["Delegates", "require_allowed"]
-
 _NO_ISSUERS: Final = Issuers({})
 
 

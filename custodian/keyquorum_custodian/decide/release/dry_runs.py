@@ -14,8 +14,6 @@ from keyquorum_custodian.decide.permits import Data
 from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.decide.release.delegates import require_allowed
 
-__all__ = ["DryRun"]
-
 
 class DryRun:
     """``now`` is a unix time."""

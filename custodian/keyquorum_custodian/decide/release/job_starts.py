@@ -29,8 +29,6 @@ from keyquorum_custodian.decide.release.own import Witnessed
 from keyquorum_custodian.decide.release.request import FirstLeaf
 from keyquorum_custodian.decide.views import Log
 
-__all__ = ["LATE", "START_GRACE", "StartRule"]
-
 START_GRACE: Final = 300
 """Grace period in seconds: jobs may still begin on an epoch after it was retired, because owners learn of the next one
 late."""

@@ -17,8 +17,6 @@ from keyquorum_core.release.key_request import KeyRequest, delegate_sha256
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import between, moment
 
-__all__ = ["LEAF_SKEW", "check_names_recipient", "check_names_request", "check_size"]
-
 LEAF_SKEW: Final = 120
 """The largest difference in seconds between a leaf's time and this custodian's clock."""
 

@@ -27,8 +27,6 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.permits import ReleasePermit
 
-__all__ = ["SUSPECT", "Appraiser", "Lease", "LeaseRule", "lease_for"]
-
 SUSPECT: Final = frozenset(
     {
         Reason.DEBUG_ENABLED,

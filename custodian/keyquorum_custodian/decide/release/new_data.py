@@ -19,8 +19,6 @@ from keyquorum_custodian.decide.records import Held
 from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.decide.views import Log
 
-__all__ = ["for_new_data", "permit_endorsement"]
-
 _LONGEST: Final = 366 * 86400
 
 

@@ -16,8 +16,6 @@ from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.decide.revocations import RevocationChecks
 
-__all__ = ["DataEpochs", "OldRevocations", "Own", "Witnessed"]
-
 
 class Witnessed(Protocol):
     """The checkpoints that this custodian has accepted. Each extends the one before it."""

@@ -33,8 +33,6 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.decide.views import Sources, View
 
-__all__ = ["Policies", "policy_kinds", "worker_facts"]
-
 T = TypeVar("T")
 _GPU: Final = "nvidia-gpu"
 _LISTS: Final = {"export": EXPORT, "sanctions": SANCTIONS}

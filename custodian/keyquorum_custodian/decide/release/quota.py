@@ -15,8 +15,6 @@ from keyquorum_core.errors import RETRY_AFTER, Reason, RefusedError
 from keyquorum_core.release.allowance import Allowance
 from keyquorum_core.times import duration
 
-__all__ = ["Quota"]
-
 
 class Quota:
     """At most ``limit`` releases per owner in any 3600 seconds. Each slot counts as one release. ``past`` contains the

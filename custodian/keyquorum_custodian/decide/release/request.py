@@ -16,8 +16,6 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.key_request import KeyRequest, open_owned
 
-__all__ = ["NOWHERE", "NO_FIRST_LEAF", "FirstLeaf", "Inclusion", "Request", "Verified", "is_service"]
-
 
 @dataclass(frozen=True, slots=True)
 class Inclusion:

@@ -46,8 +46,6 @@ from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.release.own import OldRevocations
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["Rights", "require_sealer"]
-
 
 class Rights:
     """Raises :class:`RefusedError`: ``REVOKED``, ``EXPIRED``, ``NOT_YET_VALID``, ``GRANT``, ``STALE`` and

@@ -15,8 +15,6 @@ from typing import Protocol
 from keyquorum_core.datasets.grant import OLDER_THAN_LEDGER, Grant
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["Progress", "RunRule"]
-
 
 class Progress(Protocol):
     """How many leaves are read, and how many of these are decided. ``since`` is when the log replaced another."""

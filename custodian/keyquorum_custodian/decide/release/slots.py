@@ -15,8 +15,6 @@ from keyquorum_core.release.slots import require_room
 from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.views import View
 
-__all__ = ["CipherName", "check_slots", "require_allowed_epoch"]
-
 
 class CipherName(NamedTuple):
     """Identifies the small secrets that share one limit on their epochs."""

@@ -17,8 +17,6 @@ from keyquorum_core.attestation.reference import REFERENCE_VALUES, ReferenceValu
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.decide.views import View, Views
 
-__all__ = ["common_appraisal", "keeps_inspection"]
-
 
 def common_appraisal(views: Views, appraise: Callable[[ReferenceValues, Inventory], Appraisal]) -> Appraisal:
     """The appraisal under the accepted documents. Raises the errors of ``appraise``, and ``APPROVAL``."""

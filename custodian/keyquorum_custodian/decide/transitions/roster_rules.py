@@ -12,7 +12,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
 from keyquorum_core.deciding import is_deciding, meets_deciding_sets
-from keyquorum_core.operators.roster import Roster, RosterCustodian
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.operators.succession import only_adds
 from keyquorum_custodian.decide.transitions.facts import (
     Observer,

@@ -16,8 +16,6 @@ from typing import Final
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import duration
 
-__all__ = ["FREE", "MOST_SECONDS", "Attempts"]
-
 FREE: Final = 3
 _FIRST_WAIT: Final = 30
 MOST_SECONDS: Final = 3600

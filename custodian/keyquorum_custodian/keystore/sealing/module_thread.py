@@ -17,8 +17,6 @@ from typing import Any, Final, TypeVar
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["ANSWER_SECONDS", "BULK_SECONDS", "ModuleThread"]
-
 ANSWER_SECONDS: Final = 5.0
 """The deadline of calls that others wait for."""
 BULK_SECONDS: Final = 60.0

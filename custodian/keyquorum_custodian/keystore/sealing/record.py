@@ -21,20 +21,6 @@ from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import Custodian
 
-__all__ = [
-    "FORMAT",
-    "INSTANCE_SIZE",
-    "MAX_SHARES",
-    "MIN_THRESHOLD",
-    "TOKEN_FORMAT",
-    "Scheme",
-    "SealingRecord",
-    "ShareSet",
-    "TokenKey",
-    "scheme_of",
-    "token_key_of",
-]
-
 FORMAT: Final = "keyquorum/v1/keystore-sealing"
 TOKEN_FORMAT: Final = "keyquorum/v2/keystore-sealing"  # noqa: S105 - a format's name
 """The format of new records with a key in a token."""

@@ -18,8 +18,6 @@ from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["PinMark", "RememberedPinError"]
-
 _FILE: Final = "refused-pins"
 _KEPT: Final = 16
 _ALSO_FOR_THE_RIGHT_PIN: Final = ("PinLocked", "PinExpired", "UserPinNotInitialized")

@@ -31,17 +31,6 @@ from keyquorum_custodian.keystore.sealing.record import (
 if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.token import Token
 
-__all__ = [
-    "PassphraseWrapping",
-    "Secret",
-    "SharesWrapping",
-    "TokenWrapping",
-    "Unwrapped",
-    "Wrapping",
-    "seal_key",
-    "unwrap",
-]
-
 PURPOSE: Final = "keyquorum/v1/keystore"
 _NONCE: Final = 12
 

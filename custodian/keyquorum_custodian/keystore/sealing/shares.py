@@ -23,8 +23,6 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_custodian.keystore.sealing.record import SALT_SIZE, ShareSet
 
-__all__ = ["HOLD_SECONDS", "WORDS", "HeldShares", "combine", "new_shares", "share_key"]
-
 WORDS: Final = 33
 """Number of words in a share of a 32-byte secret."""
 HOLD_SECONDS: Final = 600

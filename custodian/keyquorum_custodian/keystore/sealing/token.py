@@ -20,8 +20,6 @@ from keyquorum_custodian.keystore.sealing.module_thread import BULK_SECONDS
 from keyquorum_custodian.keystore.sealing.record import KEY_ID_SIZE, TokenKey
 from keyquorum_custodian.keystore.sealing.token_session import TokenSession, is_refusal
 
-__all__ = ["Token", "does_not_open"]
-
 _TAG_BITS: Final = 128
 _KEY_SIZE: Final = 32
 

@@ -26,8 +26,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["TokenSeed", "TokenSeeds"]
-
 _ID: Final = 32
 _RANDOM: Final = 16
 _CHECK: Final = 32

@@ -21,8 +21,6 @@ from typing import Any, Final, TypeVar
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_custodian.keystore.sealing.module_thread import ANSWER_SECONDS, BULK_SECONDS, ModuleThread
 
-__all__ = ["TokenSession", "is_refusal", "lost"]
-
 _PAUSE_SECONDS: Final = 2.0
 """Seconds between two attempts to log in to a token that is not available."""
 

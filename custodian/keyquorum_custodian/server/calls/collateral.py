@@ -11,16 +11,14 @@ from prometheus_client import CollectorRegistry, Gauge
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.workloads import IssuerKeys
+from keyquorum_custodian.decide.ceremonies.seat import Work
 from keyquorum_custodian.decide.collateral import decided_appointment
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.offload import Work
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_custodian.trust.issuer_keys import KeptIssuerKeys
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["CollateralService"]
 
 
 class CollateralService(CollateralKeeperServicer):

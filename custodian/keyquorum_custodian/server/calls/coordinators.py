@@ -12,8 +12,6 @@ from typing import Any
 
 from keyquorum_runtime.rpc.restore_id import restore_id_of
 
-__all__ = ["ActiveCoordinators"]
-
 
 class ActiveCoordinators:
     """The coordinators that have used a release stream which is still open. A waiting coordinator sends nothing."""

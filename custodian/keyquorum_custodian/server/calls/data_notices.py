@@ -12,8 +12,6 @@ from keyquorum_custodian.trust.data_notices import dependents, unregistered
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1 import data_notices_pb2_grpc as rpc
 
-__all__ = ["DataNoticesService"]
-
 _Context = Any
 
 

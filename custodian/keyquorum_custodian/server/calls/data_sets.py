@@ -7,13 +7,11 @@ from typing import Any
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.sealing_key import endorse
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_custodian.decide.ceremonies.seat import Work
 from keyquorum_custodian.decide.release.new_data import for_new_data, permit_endorsement
 from keyquorum_custodian.keys.seeds import public_keys
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.offload import Work
 from keyquorum_protos.v1 import custodian_pb2 as pb
-
-__all__ = ["DataSetCalls"]
 
 _Context = Any
 

@@ -30,8 +30,6 @@ from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import EpochList
 
-__all__ = ["Description"]
-
 _MAX_LACKING: Final = 256
 _MAX_BUSY: Final = 256
 

@@ -16,8 +16,6 @@ from keyquorum_runtime.rpc.errors import to_status
 if TYPE_CHECKING:
     from keyquorum_custodian.drills.calls import DrillCalls
 
-__all__ = ["DrillService"]
-
 _Context = Any
 
 

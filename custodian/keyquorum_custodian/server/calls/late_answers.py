@@ -12,8 +12,6 @@ from typing import Any, Final
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["ReleaseStream", "for_token"]
-
 _MAX_LATE: Final = 256
 
 

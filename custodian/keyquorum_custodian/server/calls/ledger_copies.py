@@ -26,8 +26,6 @@ from keyquorum_runtime.outlook.subjects import split_handles
 from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.paging import PAGE_BYTES
 
-__all__ = ["LedgerCopiesService"]
-
 _Context = Any
 _GATHER_SECONDS: Final = 0.2
 

@@ -28,8 +28,6 @@ from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.errors import from_status, to_status
 from keyquorum_runtime.system.logs import logger, report
 
-__all__ = ["MAX_GROUP", "Answering", "report"]
-
 MAX_GROUP: Final = 16
 """The most requests in one message. All of them are answered together, so the first waits for the last."""
 

@@ -10,8 +10,6 @@ from keyquorum_protos.v1 import renewal_pb2 as pb
 from keyquorum_protos.v1 import renewal_pb2_grpc as rpc
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["RenewalsService"]
-
 _Context = Any
 
 

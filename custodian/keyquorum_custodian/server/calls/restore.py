@@ -13,13 +13,11 @@ from keyquorum_core.backup.testimony import TESTIMONY_VERSION
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.backup.create import Snapshot
 from keyquorum_custodian.backup.records import backups, destroyed_epochs, forget_backups, record_backup, unlisted
+from keyquorum_custodian.decide.ceremonies.seat import Work
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.offload import Work
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as rpc
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["BackupsService", "RestorationService"]
 
 _Context = Any
 _BATCH_BYTES = 256 << 10

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import ExitStack
 from typing import Any
 
+from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
 from keyquorum_core.ceremony.states import Kind, Step
 from keyquorum_core.changes.statement import Question
@@ -20,25 +21,23 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.backup.records import containing, unlisted
-from keyquorum_custodian.ceremonies.steps import SealedPart
-from keyquorum_custodian.keystore.records import ApprovalRow
+from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.documents import Accepted
+from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.offload import Work, on_the_spot
+from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.server.calls.coordinators import ActiveCoordinators
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_custodian.server.calls.statements import state
-from keyquorum_custodian.trust.bulletins import Accepted
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.paging import fill_page
 from keyquorum_runtime.system.logs import logger
-
-__all__ = ["AdminService", "CeremoniesService", "CustodianService"]
 
 _Context = Any
 _OVERTAKEN = (0.003, 0.01, 0.04)  # seconds

@@ -10,8 +10,6 @@ from keyquorum_core.errors import RefusedError
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.server.calls.subjects import subjects
 
-__all__ = ["state"]
-
 
 def state(node: Node, question: Question) -> Statement:
     """Raises an error whenever this custodian would not cosign, and ``ROSTER`` if the ledger decides nothing."""

@@ -15,8 +15,6 @@ from keyquorum_core.workloads import KEYS_SUBJECT
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.node import Node
 
-__all__ = ["subjects"]
-
 T = TypeVar("T")
 _RECENT: Final = "number > (SELECT max(number) FROM releases) - 100000"
 """No release is answered while this custodian searches."""

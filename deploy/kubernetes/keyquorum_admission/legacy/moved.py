@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__ = ["MODULES", "NAMES"]
-
 MODULES: Final = {
     "keyquorum_admission.agent": "keyquorum_admission.pods.agent",
     "keyquorum_admission.containers": "keyquorum_admission.pods.containers",

@@ -14,8 +14,6 @@ from keyquorum_admission.pods.marks import SERVICE, service_of
 from keyquorum_admission.pods.tree import Node
 from keyquorum_admission.pods.worker import JOB_ID, WORKER, judge_added, worker_container, worker_volumes
 
-__all__ = ["AGENT", "SERVICE_VOLUME", "agent_container", "agent_volumes", "beside_agent", "judge_agent"]
-
 AGENT: Final = "keyquorum-agent"
 SERVICE_VOLUME: Final = "keyquorum-service"
 _REFERENCE: Final = re.compile(r"[a-z2-7]{26}|[a-z0-9][a-z0-9-]{0,63}/[a-z0-9][a-z0-9-]{0,63}")

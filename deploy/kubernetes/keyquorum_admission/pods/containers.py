@@ -9,8 +9,6 @@ from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.tree import Node
 from keyquorum_admission.pods.worker import WORKER, WORKER_VOLUMES
 
-__all__ = ["judge_container", "judge_security_context"]
-
 _CAPABILITIES: Final = frozenset({"NET_BIND_SERVICE"})
 _SOURCES: Final = frozenset({"fieldRef", "resourceFieldRef", "configMapKeyRef", "fileKeyRef"})
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-__all__ = ["PodFinding", "Rule"]
-
 
 class Rule(StrEnum):
     """The rules for pods that must attest. The codes are stable and part of the API."""

@@ -22,8 +22,6 @@ from keyquorum_admission.pods.tree import Node
 from keyquorum_admission.pods.worker import WORKER, WORKER_VOLUMES, device_of, judge_worker
 from keyquorum_admission.pods.workloads import Workload
 
-__all__ = ["judge"]
-
 _HOST_FLAGS: Final = ("hostNetwork", "hostPID", "hostIPC", "shareProcessNamespace")
 _VOLUMES: Final = frozenset(
     {"emptyDir", "configMap", "downwardAPI", "projected", "persistentVolumeClaim", "ephemeral", "image"}

@@ -12,17 +12,6 @@ from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.tree import Node
 from keyquorum_admission.pods.workloads import Workload
 
-__all__ = [
-    "MARK",
-    "SERVICE",
-    "is_marked",
-    "judge_marks",
-    "judge_namespace",
-    "keeps_its_pods",
-    "requires_attestation",
-    "service_of",
-]
-
 MARK: Final = "compute.secure/require-attestation"
 SERVICE: Final = "compute.secure/service"
 """Annotation on the pod: the service whose secrets and data it asks for. It implies the mark."""

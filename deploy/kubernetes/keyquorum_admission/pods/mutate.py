@@ -28,8 +28,6 @@ from keyquorum_admission.pods.tree import Node
 from keyquorum_admission.pods.worker import WORKER, WORKER_VOLUMES, worker_container, worker_volumes
 from keyquorum_admission.pods.workloads import Workload
 
-__all__ = ["as_its_pods", "complete"]
-
 _STAMP: Final = "compute.secure/settings"
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-__all__ = ["Patch"]
-
 
 class Patch:
     """A patch with only ``add`` operations. The original document is not changed."""

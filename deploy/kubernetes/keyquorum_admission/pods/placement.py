@@ -6,8 +6,6 @@ from keyquorum_admission.config import Settings
 from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.tree import Node
 
-__all__ = ["judge_placement"]
-
 
 def judge_placement(settings: Settings, pod: Node) -> list[PodFinding]:
     spec = pod.child("spec")

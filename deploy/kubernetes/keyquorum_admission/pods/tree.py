@@ -9,8 +9,6 @@ from typing import Final, NoReturn
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Node"]
-
 _MAX_ITEMS: Final = 10_000
 
 

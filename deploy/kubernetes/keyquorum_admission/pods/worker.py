@@ -16,17 +16,6 @@ from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.marks import service_of
 from keyquorum_admission.pods.tree import Node
 
-__all__ = [
-    "JOB_ID",
-    "WORKER",
-    "WORKER_VOLUMES",
-    "device_of",
-    "judge_added",
-    "judge_worker",
-    "worker_container",
-    "worker_volumes",
-]
-
 WORKER: Final = "keyquorum-worker"
 JOB_ID: Final = "compute.secure/job-id"
 """Annotation on the pod: the id of the only job that its worker runs."""

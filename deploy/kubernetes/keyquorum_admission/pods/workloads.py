@@ -8,8 +8,6 @@ from typing import Final
 from keyquorum_admission.pods.tree import Node
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["WORKLOADS", "Workload", "workload"]
-
 _TEMPLATE: Final = ("spec", "template")
 _POD: Final[tuple[str, ...]] = ()
 WORKLOADS: Final[dict[tuple[str, str], tuple[str, ...]]] = {

@@ -24,8 +24,6 @@ from keyquorum_gpu_worker.jail.specification import Setup
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.plaintext import Sealed
 
-__all__ = ["RankExecution"]
-
 _STOPPED: Final = "another rank has failed"
 _NETWORK_SECONDS: Final = 30
 _LOOK_SECONDS: Final = 1.0

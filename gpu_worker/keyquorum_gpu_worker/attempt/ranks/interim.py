@@ -33,8 +33,6 @@ from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure, remove_tre
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed
 
-__all__ = ["Lines", "RankInterim", "log_room"]
-
 _LABEL_BYTES: Final = 32
 
 

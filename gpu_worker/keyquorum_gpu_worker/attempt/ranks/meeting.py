@@ -26,8 +26,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, to_verify
 from keyquorum_runtime.rpc.retry import may_pass
 
-__all__ = ["ENDED", "JOIN_SECONDS", "READY", "Meeting"]
-
 READY: Final = 1
 ENDED: Final = 2
 JOIN_SECONDS: Final = 900

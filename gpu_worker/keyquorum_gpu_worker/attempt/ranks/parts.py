@@ -34,8 +34,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.transfer import Waits
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["Parts", "end_of", "front_of", "sealing_of"]
-
 _OWN_ROOM: Final = 512 << 10  # the first rank keeps this for its notes
 _RESERVED: Final = re.compile(r"rank-[0-9]+(/|$)", re.IGNORECASE)
 _Read = TypeVar("_Read")

@@ -19,8 +19,6 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_runtime.system.children import child_environment
 
-__all__ = ["MAX_SECONDS", "Unlocked", "kept", "listed", "lock", "require_linux", "start"]
-
 MAX_SECONDS: Final = 24 * 3600
 _ANSWER_SECONDS: Final = 30.0
 

@@ -22,8 +22,6 @@ from keyquorum.cluster.files.keeper import wire
 from keyquorum_core.crypto.keywrap import LoadedKeys, keys_from
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 
-__all__ = ["End", "main"]
-
 _IDLE_SECONDS: Final = 2.0
 _LOOK_SECONDS: Final = 1.0  # timeouts stand still while the machine sleeps, so the keeper looks at the clocks itself
 

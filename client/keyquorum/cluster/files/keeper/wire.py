@@ -12,19 +12,6 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = [
-    "MAX_MESSAGE",
-    "decode",
-    "encode",
-    "folder",
-    "is_own",
-    "is_private",
-    "receive",
-    "send",
-    "socket_for",
-    "usual_folders",
-]
-
 MAX_MESSAGE: Final = 64 << 20
 _MAX_FIELDS: Final = 8
 _CREDENTIALS: Final = struct.Struct("iII")  # struct ucred: process, user, group

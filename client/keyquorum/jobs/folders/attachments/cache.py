@@ -14,8 +14,6 @@ from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.disk.atomic import replace_file
 
-__all__ = ["cache_folder", "noted"]
-
 _MOST_NOTES: Final = 64
 
 

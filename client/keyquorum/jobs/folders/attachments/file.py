@@ -7,8 +7,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import BinaryIO
 
-__all__ = ["FolderFile"]
-
 
 @dataclass(frozen=True, slots=True)
 class FolderFile:

@@ -17,8 +17,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = ["GzipIndex"]
-
 _CHUNK = 1 << 16
 _FIRST_SPACING = 1 << 20
 _MOST_POINTS = 256  # each holds zlib's window of 32 KiB

@@ -36,8 +36,6 @@ from keyquorum_core.job.attachments import (
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = ["Image", "read_image"]
-
 _PART_BYTES = 2 << 30  # a layer can be larger than a file of a bundle
 _NOTED_BYTES = 1 << 20
 _GZIP = b"\x1f\x8b"

@@ -24,13 +24,12 @@ from typing import Any
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.jobs.folders.attachments.cache import cache_folder
 from keyquorum.jobs.folders.attachments.file import FolderFile
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_runtime.disk.atomic import publish
-from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.children import child_environment
-
-__all__ = ["Target", "find_packages", "locked_requirements", "wheels_for"]
 
 _LOCKS = ("pylock.toml", "uv.lock", "poetry.lock", "pdm.lock")
 _GLIBC_MINOR = 34  # Debian 12, Ubuntu 22.04 and RHEL 9 have at least glibc 2.34

@@ -13,8 +13,6 @@ from keyquorum_core.job.attachments import PACKS
 from keyquorum_core.job.bundle import BundleLimits, bundle_size, write_bundle
 from keyquorum_core.job.manifest import MAX_SUBJECTS
 
-__all__ = ["pack", "too_many"]
-
 _PACK_BYTES = 16 << 20
 _STILL_NAMED = 256
 _SUBJECT_BYTES, _ALL_SUBJECTS_BYTES = 99, 756 << 10  # the manifest's JSON for one subject without its name

@@ -14,8 +14,6 @@ from keyquorum_core.datasets.code import package_name
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["parse_pins", "read_pins"]
-
 _HASH = re.compile(r"\s--hash[= ]\s*sha256:([0-9a-f]{64})(?=\s|$)")
 _HARMLESS = re.compile(
     r"(-i|-f|--index-url|--extra-index-url|--find-links|--trusted-host|--only-binary|--no-binary)[= ]\s*\S+"

@@ -11,8 +11,6 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.attachments import MAX_SECRET, SECRETS, Secret, write_secrets
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["secrets_file"]
-
 
 def secrets_file(sources: Mapping[str, str | Path], folder: Path) -> FolderFile:
     """A source is the name of a variable, or a path that starts at ``folder``. Raises :class:`UnavailableError`."""
