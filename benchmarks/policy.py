@@ -22,7 +22,7 @@ from pathlib import Path
 import cedarpy
 
 from keyquorum_core.policy.engine import PolicyEngine, ask
-from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Request, Seat, WorkerFacts
+from keyquorum_core.policy.facts import DecidingRole, JobFacts, PolicyRequest, QuorumFacts, WorkerFacts
 from keyquorum_core.policy.policies import PolicySet, handle, load_policies
 from keyquorum_core.policy.requests import Situation
 
@@ -33,7 +33,7 @@ CALLS = 25
 _RELEASE = 'principal is Worker, action == Action::"release", resource'
 _OWNER = "principal is Owner"
 _WORKER = WorkerFacts("sev-snp:01", "eu", "acme", ("sev-snp",), tcb={"sev-snp.microcode": 213})
-_SITUATION = Situation(Seat("custodian", "ch-1", "CH"), QuorumFacts(3, 2), 1_800_000_000)
+_SITUATION = Situation(DecidingRole("custodian", "ch-1", "CH"), QuorumFacts(3, 2), 1_800_000_000)
 _NUMBERS = count()
 
 
@@ -76,7 +76,7 @@ def unsliceable() -> PolicySet:
     return load_policies({"all.cedar": "\n".join([f'@id("p") permit ({_RELEASE});', *forbids])})
 
 
-def request() -> Request:
+def request() -> PolicyRequest:
     """Makes a request to release the key of a new job."""
     number = next(_NUMBERS)
     job = JobFacts(
@@ -105,7 +105,7 @@ def measure(scratch: Path) -> dict[str, object]:
         engine = PolicyEngine(policies, bundle_digest="ab" * 32, bundle_version=1)
         whole = handle(policies.policies)
         assert engine.decide(request()).permitted
-        cases: dict[str, Callable[[Request], object]] = {
+        cases: dict[str, Callable[[PolicyRequest], object]] = {
             "empty_call_us": lambda _: cedarpy.is_authorized(bare, nothing, no_entities),
             "whole_set_us": lambda asked, whole=whole: ask(whole, asked, None),  # type: ignore[misc]
             "first_us": engine.decide,

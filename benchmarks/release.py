@@ -35,7 +35,7 @@ import keyquorum
 from benchmarks.support.floor import Floor, percentile
 from benchmarks.support.logged import Logged, open_logged
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
-from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.ledger.log import LogPosition
 from keyquorum_core.attestation.binding import report_data
 from keyquorum_core.attestation.development import MEASUREMENT, DevelopmentChip
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, WindowNonce
@@ -46,7 +46,15 @@ from keyquorum_core.derivation import Combiner, context
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.operators.roster import Roster, open_roster
-from keyquorum_core.release.protocol import Answer, Leaf, Window, challenge, open_share, open_window, verify_answer
+from keyquorum_core.release.protocol import (
+    CustodianAnswer,
+    ReleaseEntry,
+    WindowStatement,
+    challenge,
+    open_share,
+    open_window,
+    verify_answer,
+)
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, Layout, create
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -77,7 +85,7 @@ class Prepared:
 
     job: Job
     leaf_hash: bytes
-    entry: Entry
+    entry: LogPosition
     request: pb.ReleaseRequest
 
 
@@ -90,7 +98,7 @@ class Bench:
         names = ("vek.pem", "ask.pem", "ark.pem", "vek-key.pem")
         platform = layout.worker / "platform"
         self._chip = DevelopmentChip.from_files({name: (platform / name).read_bytes() for name in names})
-        self._windows: dict[bytes, Window] = {}
+        self._windows: dict[bytes, WindowStatement] = {}
         self.jobs: list[Job] = []
         self._ready: deque[Prepared] = deque()
         self._when: dict[str, int] = {}
@@ -139,7 +147,7 @@ class Bench:
         ).to_bytes()
         return Job(envelope, manifests.job_id(payload), manifests.subject(payload), evidence, recipient)
 
-    def _window(self, statement: bytes) -> Window:
+    def _window(self, statement: bytes) -> WindowStatement:
         """Returns the verified challenge window. A worker verifies it when it fetches it, not for each release."""
         window = self._windows.get(statement)
         if window is None:
@@ -197,7 +205,7 @@ class Bench:
 
     @staticmethod
     def leaf(job: Job, when: int) -> bytes:
-        return Leaf(
+        return ReleaseEntry(
             job_id=job.job_id,
             manifest_sha256=job.subject.hex(),
             recipient="worker",
@@ -232,7 +240,7 @@ class Bench:
             async for arrival in release:
                 share = arrival.answer.share
                 assert arrival.answer.HasField("share"), arrival.answer.refusal
-                answer = Answer(
+                answer = CustodianAnswer(
                     arrival.custodian, share.key_id, share.epoch, share.window, share.sealed, share.signature
                 )
                 window = self._window(arrival.window_statement)

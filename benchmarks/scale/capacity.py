@@ -36,7 +36,7 @@ from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.quorum import Quorum
 from keyquorum_gpu_worker.config import load_config, load_sources, load_tls
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.documents import open_documents
 from keyquorum_gpu_worker.coordinator.heartbeat import HEARTBEAT_SECONDS
 from keyquorum_gpu_worker.coordinator.key_release import obtain_key
@@ -87,7 +87,7 @@ async def _spent(roles: Mapping[str, Sequence[int]], callers: Sequence[Call], ea
 
 
 async def _held_jobs(
-    cluster: Cluster, client: AsyncClient, links: Sequence[Link], folder: Path
+    cluster: Cluster, client: AsyncClient, links: Sequence[CoordinatorLink], folder: Path
 ) -> tuple[list[Call], list[Call]]:
     """For each of some running jobs and each link, a call that renews its lease and one that reports."""
     link = links[0]
@@ -143,7 +143,7 @@ async def _with_cluster(cluster: Cluster, doors: Sequence[Door], scratch: Path, 
         shared = {"key_request": await _spent(both | custodians, asks * 16, each)}
 
         config, roster = load_config(layout.worker), open_parties(layout).roster
-        links = [Link(replace(config, coordinator=door.address), roster, load_tls(config)) for door in doors]
+        links = [CoordinatorLink(replace(config, coordinator=door.address), roster, load_tls(config)) for door in doors]
         for link in links:
             stack.push_async_callback(link.close)
         renewals, reports = await _held_jobs(cluster, clients[0], links, scratch / "job")

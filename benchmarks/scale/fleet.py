@@ -30,7 +30,7 @@ from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.plain import look_up
-from keyquorum_core.leaves.types import Result, parse_leaf
+from keyquorum_core.leaves.types import ResultEntry, parse_ledger_entry
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import REGION, create
 from keyquorum_runtime.waiting import end_tasks
@@ -131,7 +131,9 @@ async def _ends_in_ledger(client: AsyncClient) -> Counter[tuple[str, str]]:
     ends: Counter[tuple[str, str]] = Counter()
 
     def look(_: int, leaves: tuple[bytes, ...]) -> None:
-        ends.update((leaf.job_id, leaf.outcome) for leaf in map(parse_leaf, leaves) if isinstance(leaf, Result))
+        ends.update(
+            (leaf.job_id, leaf.outcome) for leaf in map(parse_ledger_entry, leaves) if isinstance(leaf, ResultEntry)
+        )
 
     auditor = of_roster(client.profile.roster)
     source = open_source(auditor, None, ca=None)

@@ -36,7 +36,7 @@ from benchmarks.support.floor_server import Step, pack_step
 from benchmarks.support.logged import open_logged
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.custodians.fanout import Fanout, Late
-from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.ledger.log import LogPosition
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import Layout, create
@@ -86,7 +86,7 @@ class Side:
         number, leaf = self.leaf()
         await self._release(number, leaf, None)
 
-    async def _release(self, number: int, leaf: bytes, entry: Entry | None, late: Late | None = None) -> None:
+    async def _release(self, number: int, leaf: bytes, entry: LogPosition | None, late: Late | None = None) -> None:
         job = self.bench.jobs[number]
         request = pb.ReleaseRequest(manifest=job.envelope, evidence=job.evidence, leaf=leaf)
         if entry is None:

@@ -21,7 +21,7 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import Layout, create
-from keyquorum_runtime.blocks.records import Record, RecordName, Row
+from keyquorum_runtime.blocks.records import RecordName, Row, StoreRecord
 
 AMOUNTS = 1000, 10_000
 _FIRST_NUMBER = 1000
@@ -70,7 +70,7 @@ def _write_records(layout: Layout, scratch: Path, numbers: range) -> None:
         }  # fmt: skip
         file = store / RecordName(_FIRST_NUMBER + 2 * number, "data-set", header.digest).path
         file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_bytes(Record("", {"data_sets": [row]}).encode())
+        file.write_bytes(StoreRecord("", {"data_sets": [row]}).encode())
 
 
 def _restart(cluster: Cluster, amount: int, *, with_database: bool) -> dict[str, float]:

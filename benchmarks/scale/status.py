@@ -31,7 +31,7 @@ from keyquorum_core.changes.owner_value import OwnerValue
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.header import DataSetHeader, Sealed, sign_header
+from keyquorum_core.datasets.header import DataSetHeader, SealedBodyKey, sign_header
 from keyquorum_core.job import manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_local.cluster import Cluster
@@ -64,7 +64,9 @@ def _services(owner: Identity, model: ServiceRow, group: int) -> _Made:
     signed, name = manifest.peek_manifest(model.manifest), f"model-{group}"
     options, listed, rows = replace(signed.options, service=replace(signed.service, name=name)), [], []
     header = DataSetHeader.open(options.sealed_key)
-    sealed = Sealed(header.key_id, header.epoch, len(header.entries), header.wrapped_key, b"".join(header.entries))
+    sealed = SealedBodyKey(
+        header.key_id, header.epoch, len(header.entries), header.wrapped_key, b"".join(header.entries)
+    )
     for number in range(GROUP * (group + 1), GROUP * (group + 2)):
         one = replace(signed, options=options, not_after=signed.not_after - number, nonce=secrets.token_hex(16))
         about = replace(header.description, body_sha256=manifest.sealed_for(one))  # a status opens no parts

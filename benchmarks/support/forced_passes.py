@@ -17,9 +17,9 @@ from pathlib import Path
 from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, block_digest, encrypt_blocks, plaintext_before
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import fuse
-from keyquorum_gpu_worker.streaming.server import Server
-from keyquorum_gpu_worker.streaming.tree import Node
-from keyquorum_gpu_worker.streaming.window import Window
+from keyquorum_gpu_worker.streaming.server import FuseServer
+from keyquorum_gpu_worker.streaming.tree import FileNode
+from keyquorum_gpu_worker.streaming.window import BlockWindow
 from keyquorum_runtime.blocks.buffers import Buffers
 
 _GIB = 1 << 30
@@ -61,10 +61,10 @@ def handing_over(folder: Path, reader: Sequence[str], size: int) -> float:
         return ready
 
     blocks = max(_BLOCKS, size // BLOCK_BYTES)
-    window = Window(load, blocks, plaintext_before(blocks))
-    Server(
+    window = BlockWindow(load, blocks, plaintext_before(blocks))
+    FuseServer(
         fuse.mount(file, folder=False),
-        [Node(0, window.size)],
+        [FileNode(0, window.size)],
         window,
         (os.geteuid(), os.getegid()),
         ended.set,

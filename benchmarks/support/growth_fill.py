@@ -26,16 +26,16 @@ from keyquorum_coordinator.storage.database import CeremonyRow, EventRow, JobRow
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.evidence_type import AppraisedItem
-from keyquorum_core.attestation.inventory import HardwareId, Machine
+from keyquorum_core.attestation.inventory import HardwareId, InventoryMachine
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, SEED_SIZE, EpochCertificate, commitment
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id, unsigned_plan
-from keyquorum_core.ceremony.states import Kind, State
-from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.operators.roster import Roster
-from keyquorum_custodian.decide.records import CeremonyRow as CustodiansCeremony
+from keyquorum_custodian.decide.records import CeremonyRecordRow as CustodiansCeremony
 from keyquorum_custodian.decide.records import EpochRow
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.appraisal_codec import encode
@@ -77,7 +77,7 @@ def fill(layout: Layout, have: Amounts, want: Amounts) -> None:
         for store in stores.values():
             store.close()
     _add_jobs(layout, range(have.jobs, want.jobs), want)
-    _add_leaves(layout, want.leaves)
+    _add_entries(layout, want.leaves)
 
 
 def _add_epochs(layout: Layout, stores: Mapping[str, Keystore], roster: Roster, numbers: range) -> None:
@@ -112,7 +112,14 @@ def _add_epochs(layout: Layout, stores: Mapping[str, Keystore], roster: Roster, 
                 mine = {index: seeds[index] for index in quorum.indices_of(name)}
                 store.insert_ceremony(
                     CustodiansCeremony(
-                        plan.ceremony_id, Kind.GENERATE, plan.key_id, 1, State.ACTIVE, None, plan.to_payload(), ("ops",)
+                        plan.ceremony_id,
+                        CeremonyKind.GENERATE,
+                        plan.key_id,
+                        1,
+                        CeremonyState.ACTIVE,
+                        None,
+                        plan.to_payload(),
+                        ("ops",),
                     ),
                     now,
                 )
@@ -127,7 +134,7 @@ def _add_epochs(layout: Layout, stores: Mapping[str, Keystore], roster: Roster, 
 def _add_changes(layout: Layout, contents: Sequence[bytes]) -> None:
     now, rows, leaves = int(time.time()), [], []
     for content in contents:
-        leaf, named = leaf_of(content, now), name_of(content)
+        leaf, named = ledger_entry_of(content, now), name_of(content)
         leaves.append((secrets.token_bytes(16), leaf.to_bytes()))
         names = {"content_sha256": leaf.content_sha256, "digest": named.digest, "kind": leaf.kind, "owner": ""}
         rows.append({**names, "size": len(content), "stored_at": now, "content": content})
@@ -167,7 +174,7 @@ def _appraisal(number: int, now: int) -> Appraisal:
     item = AppraisedItem(
         "sev-snp", (chip,), "Milan", "image", "ab" * 48, MappingProxyType({"snp": 1}), False, now, now + _DAY
     )
-    machine = Machine(f"machine-{number}", "eu", "provider", "model", "owner")
+    machine = InventoryMachine(f"machine-{number}", "eu", "provider", "model", "owner")
     digest = hashlib.sha256(b"evidence %d" % number).hexdigest()
     return Appraisal(
         bytes(1216), bytes(1984), (item,), machine, digest, 1, "00" * 32, 1, "00" * 32, now, now, now + _DAY
@@ -238,7 +245,7 @@ def _add_jobs(layout: Layout, numbers: range, want: Amounts) -> None:
         _insert(layout, {JobRow: jobs, EventRow: events, ReleaseRow: releases})
 
 
-def _add_leaves(layout: Layout, size: int) -> None:
+def _add_entries(layout: Layout, size: int) -> None:
     log = open_log(load_config(layout.coordinator))
     try:
         while (at := log.latest.checkpoint.size) < size:

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.ledger.log import Log
+from keyquorum_coordinator.ledger.log import TransparencyLog
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import encode_log_key
 from keyquorum_coordinator.ledger.stores.checkpoint_store import CheckpointStore
-from keyquorum_coordinator.ledger.stores.leaf_store import LeafStore
+from keyquorum_coordinator.ledger.stores.leaf_store import EntryStore
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.merkle import leaf_hash
@@ -38,7 +38,7 @@ def build(folder: Path, size: int, leaf: Callable[[int], bytes]) -> None:
     create_ledger(config, signer, now=NOW)
     tiled = size // TILE_WIDTH * TILE_WIDTH
     edge, tree = _write_tiles(Path(config.ledger_tiles_place), tiled, leaf)
-    leaves = LeafStore(config.ledger_database_url, signer.origin)
+    leaves = EntryStore(config.ledger_database_url, signer.origin)
     if tiled:
         leaves.retire(0, tiled, edge)
     rest = [leaf(number) for number in range(tiled, size)]
@@ -82,5 +82,5 @@ def _write_tiles(folder: Path, tiled: int, leaf: Callable[[int], bytes]) -> tupl
     return {level: b"".join(row) for level, row in enumerate(rows) if level and row}, tree
 
 
-def open_built(folder: Path) -> Log:
+def open_built(folder: Path) -> TransparencyLog:
     return open_log(_config(folder))

@@ -24,12 +24,12 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker import job
 from keyquorum_gpu_worker.attempt.execution import Execution
 from keyquorum_gpu_worker.config import WorkerConfig, load_config, load_sources, load_tls
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.key_release import obtain_key
 from keyquorum_gpu_worker.environment.provider import ALWAYS
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
-from keyquorum_gpu_worker.plaintext import Sealed, seal_log, seal_output
+from keyquorum_gpu_worker.plaintext import EncryptedArtifact, seal_log, seal_output
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint, part
 
@@ -59,7 +59,7 @@ class Fleet:
         turns = asyncio.Semaphore(_ATTESTING)
 
         class Waiting(Execution):
-            async def run(self, files: ExitStack) -> dict[str, Sealed]:
+            async def run(self, files: ExitStack) -> dict[str, EncryptedArtifact]:
                 job_id = self._documents.job_id
                 self._enter("running")
                 fleet.started += 1
@@ -95,7 +95,7 @@ class LightWorker:
         self._name = config.name
         self._fleet = fleet
         self._machine = machine_of(config)
-        self._link = Link(config, roster, load_tls(config))
+        self._link = CoordinatorLink(config, roster, load_tls(config))
         provider: Any = Mock(spec=["require", "layers"])
         self._surroundings = job.Surroundings(self._link, roster, load_sources(config), folder, provider)
 

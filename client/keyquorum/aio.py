@@ -34,7 +34,7 @@ from keyquorum.data.small.defaults import DEFAULT_NAME
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
-    from keyquorum.data.small.cipher import AsyncCipher, Room
+    from keyquorum.data.small.cipher import AsyncCipher, KeyCacheLimit
 
 __all__ = ["AsyncClient", "connect"]
 
@@ -70,10 +70,10 @@ class AsyncClient(AsyncMethods):
         self._ciphers: WeakSet[AsyncCipher] = WeakSet()
 
     @cached_property
-    def _room(self) -> Room:
-        from keyquorum.data.small.cipher import Room
+    def _room(self) -> KeyCacheLimit:
+        from keyquorum.data.small.cipher import KeyCacheLimit
 
-        return Room()
+        return KeyCacheLimit()
 
     def __repr__(self) -> str:
         return f"AsyncClient({self.profile.cluster} at {self.profile.coordinator}, {self.profile.callers()})"

@@ -13,7 +13,7 @@ E = TypeVar("E")
 T = TypeVar("T")
 
 
-class Followed(Generic[E]):
+class BackgroundTask(Generic[E]):
     """A background task and its events.
 
     ``error`` is the error that ended ``task``. It must be set before the task ends, so that followers can raise it."""
@@ -54,7 +54,7 @@ class Followed(Generic[E]):
             await changed.wait()
 
 
-class Shared(Generic[T]):
+class SharedComputation(Generic[T]):
     """Computes one result for all callers that wait at the same time.
 
     No caller gets a result whose computation began before its call. So a caller waits for at most two computations,

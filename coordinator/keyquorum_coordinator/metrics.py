@@ -16,7 +16,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout, Release
 from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_coordinator.jobs.dispatching.dispatch import Dispatcher
@@ -40,7 +40,7 @@ _SECONDS = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5, 10)
 _CIRCUIT = {CircuitState.CLOSED: 0, CircuitState.HALF_OPEN: 1, CircuitState.OPEN: 2}
 
 
-class Metrics:
+class CoordinatorMetrics:
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
         registry = self.registry
@@ -266,11 +266,11 @@ def _cosigned(newest: Mapping[str, Cosigned], name: str) -> float:
     return float(found.time) if found is not None else 0.0
 
 
-def _circuit(link: Link) -> float:
+def _circuit(link: CustodianLink) -> float:
     return _CIRCUIT[link.circuit_state()]
 
 
-def _reachable(link: Link) -> float:
+def _reachable(link: CustodianLink) -> float:
     return float(link.connected)
 
 

@@ -43,7 +43,7 @@ class RecordKind(IntEnum):
     """Why the worker ends the channel."""
 
 
-class Records:
+class ChannelRecords:
     """Encrypts and decrypts the records of one end. Each direction counts its records from 0."""
 
     def __init__(self, sending_key: bytes, receiving_key: bytes) -> None:
@@ -72,12 +72,12 @@ class Records:
         return known, data
 
 
-def channel_records(secret: bytes, transcript: Sequence[bytes], *, is_caller: bool) -> Records:
+def channel_records(secret: bytes, transcript: Sequence[bytes], *, is_caller: bool) -> ChannelRecords:
     """``secret`` is a ‖ b ‖ c. ``transcript`` is the manifest's digest, both public keys, and the sealed secrets."""
     salt = H("keyquorum/v1/channel", *transcript)
     to_worker = HKDF(SHA256(), 32, salt, _TO_WORKER).derive(secret)
     to_caller = HKDF(SHA256(), 32, salt, _TO_CALLER).derive(secret)
-    return Records(to_worker, to_caller) if is_caller else Records(to_caller, to_worker)
+    return ChannelRecords(to_worker, to_caller) if is_caller else ChannelRecords(to_caller, to_worker)
 
 
 class _Handshake:
@@ -115,7 +115,7 @@ class Hello:
         self._handshake = _Handshake(subject, worker_key, self._one_time.public)
         self.message = self._one_time.public, self._handshake.send("a", worker_key)
 
-    def finish(self, reply: Sequence[bytes], owner: RecipientKey | None) -> Records:
+    def finish(self, reply: Sequence[bytes], owner: RecipientKey | None) -> ChannelRecords:
         """``owner`` is None for a service. Raises :class:`MalformedError` and :class:`RefusedError` (``UNSEAL``)."""
         _require_count(reply, 1 if owner is None else 2)
         self._handshake.receive("b", self._one_time, reply[0])
@@ -126,7 +126,7 @@ class Hello:
 
 def answer_hello(
     hello: Sequence[bytes], subject: bytes, worker: RecipientKey, owner_key: bytes | None
-) -> tuple[list[bytes], Records]:
+) -> tuple[list[bytes], ChannelRecords]:
     """The worker's side: its reply, and its records. ``owner_key`` is None for a service. Raises as ``finish``."""
     _require_count(hello, 2)
     caller_key, sealed = hello

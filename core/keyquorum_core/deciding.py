@@ -16,17 +16,17 @@ from functools import lru_cache
 from keyquorum_core.quorum import Quorum
 
 
-def is_deciding(quorum: Quorum, custodians: Iterable[str]) -> bool:
+def is_commit_quorum(quorum: Quorum, custodians: Iterable[str]) -> bool:
     """Whether these custodians can decide for everyone. Ids outside the committee are ignored."""
-    return _is_deciding(quorum, frozenset(custodians))
+    return _is_commit_quorum(quorum, frozenset(custodians))
 
 
 @lru_cache(maxsize=256)  # each cosigned checkpoint asks about the same few sets
-def _is_deciding(quorum: Quorum, custodians: frozenset[str]) -> bool:
+def _is_commit_quorum(quorum: Quorum, custodians: frozenset[str]) -> bool:
     return all(2 * present > holders for present, holders in _counts(quorum, custodians))
 
 
-def meets_deciding_sets(quorum: Quorum, custodians: Iterable[str]) -> bool:
+def meets_commit_quorums(quorum: Quorum, custodians: Iterable[str]) -> bool:
     """Whether every deciding set has an honest member among these custodians, whichever custodians the attacker
     controls.
 
@@ -44,7 +44,7 @@ def _counts(quorum: Quorum, custodians: Iterable[str]) -> Iterable[tuple[int, in
 
 
 @dataclass(frozen=True, slots=True)
-class Decisions:
+class CommitQuorums:
     """The deciding sets of a quorum rule, and the guarantees that the rule cannot give."""
 
     size: int
@@ -94,7 +94,7 @@ class Decisions:
         }
 
 
-def decisions(quorum: Quorum, *, cosigners: int | None = None) -> Decisions:
+def decisions(quorum: Quorum, *, cosigners: int | None = None) -> CommitQuorums:
     """Compute what a quorum rule means for decisions. The result is exact for every rule.
 
     With ``cosigners``, the room in a checkpoint, it also looks for a quorum that is too large."""
@@ -106,9 +106,9 @@ def decisions(quorum: Quorum, *, cosigners: int | None = None) -> Decisions:
         for members, rest in zip(quorum.maximal_unqualified_sets, others, strict=True)
         if not quorum.is_qualified(rest)
     )
-    return Decisions(
+    return CommitQuorums(
         size=len(quorum.ids) - (min(holders) - 1) // 2,
-        needed=tuple(name for name in quorum.ids if not is_deciding(quorum, set(quorum.ids) - {name})),
+        needed=tuple(name for name in quorum.ids if not is_commit_quorum(quorum, set(quorum.ids) - {name})),
         unconfirmable=next(weak, ()),
         irreplaceable=tuple(sorted({quorum.holders(index)[0] for index, count in enumerate(holders) if count == 1})),
         too_many=() if cosigners is None else quorum.needing_more_than(cosigners),

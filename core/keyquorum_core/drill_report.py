@@ -1,8 +1,8 @@
 """The signed report of a drill: what was tested on a canary key, the measurements, and the result of each check.
 
 The coordinator signs the report with its drill identity, which clients pin in their profile, and records the digest in
-the ledger. A report cannot claim that a drill passed if its checks failed: :class:`Part` and :class:`DrillReport` raise
-an error for that, also when a report is read. Exact bytes: docs/spec/drill-report.md.
+the ledger. A report cannot claim that a drill passed if its checks failed: :class:`DrillPart` and :class:`DrillReport`
+raise an error for that, also when a report is read. Exact bytes: docs/spec/drill-report.md.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import (
     Bool,
     Cluster,
+    FieldKind,
     KeyId,
-    Kind,
     Sha256,
     check_members,
     enum,
@@ -87,7 +87,7 @@ def clip(text: str) -> str:
     return line if len(line) <= MAX_TEXT else line[: MAX_TEXT - 1] + "…"
 
 
-_LINE: Final = Kind(
+_LINE: Final = FieldKind(
     f"one printable line of at most {MAX_TEXT} characters",
     lambda value: isinstance(value, str) and clip(value) == value,
 )
@@ -99,7 +99,7 @@ _CUSTODIANS: Final = replace(sequence(text(CUSTODIAN_ID), MAX_INTEGER), read=seq
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
+class DrillCheck:
     """One check of a drill: what was checked, the expected result and the actual result."""
 
     what: Annotated[str, _LINE]
@@ -114,7 +114,7 @@ class Check:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class DrillPart:
     """The result of one kind of drill.
 
     Times are in milliseconds. ``at_ms`` counts from the start of the whole drill. ``detect_ms`` and ``recover_ms`` say
@@ -135,7 +135,7 @@ class Part:
     recover_ms: Annotated[int | None, optional(_MILLISECONDS)] = None
     reason: Annotated[str, text("(?:[A-Z][A-Z0-9_]{1,39})?")] = ""
     cause: Annotated[str, _LINE] = ""
-    checks: Annotated[tuple[Check, ...], records(Check, MAX_CHECKS)] = ()
+    checks: Annotated[tuple[DrillCheck, ...], records(DrillCheck, MAX_CHECKS)] = ()
 
     def __post_init__(self) -> None:
         check_members(self, "part of a drill")
@@ -151,7 +151,7 @@ class Part:
         return write_members(self)
 
     @classmethod
-    def read(cls, value: object) -> Part:
+    def read(cls, value: object) -> DrillPart:
         return read_members(cls, Fields(value, "part of a drill"))
 
 
@@ -193,7 +193,7 @@ class DrillReport(SignedRecord):
     started_at: Annotated[int, integer(1)]
     duration_ms: Annotated[int, _MILLISECONDS]
     outcome: Annotated[DrillOutcome, enum(DrillOutcome)]
-    parts: Annotated[tuple[Part, ...], records(Part, len(KINDS))]
+    parts: Annotated[tuple[DrillPart, ...], records(DrillPart, len(KINDS))]
     timeline: Annotated[tuple[Moment, ...], records(Moment, MAX_MOMENTS)]
 
     def __post_init__(self) -> None:
@@ -219,7 +219,7 @@ class DrillReport(SignedRecord):
             raise _bad("the outcome does not follow from the parts", self.outcome_of(self.parts), self.outcome)
 
     @staticmethod
-    def outcome_of(parts: tuple[Part, ...]) -> DrillOutcome:
+    def outcome_of(parts: tuple[DrillPart, ...]) -> DrillOutcome:
         """The outcome that follows from the parts: ``passed`` or ``failed``."""
         outcomes = {part.outcome for part in parts}
         return (

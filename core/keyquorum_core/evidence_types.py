@@ -10,7 +10,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 
-class Entry(NamedTuple):
+class EvidenceTypeEntry(NamedTuple):
     """Where the code for one type of evidence is."""
 
     package: str
@@ -23,15 +23,15 @@ class Entry(NamedTuple):
 _SERIAL: Final = r"(?:[0-9a-f]{2}){1,20}"
 _PROVIDER: Final = r"[!-~](?:[ -~]{0,125}[!-~])?"
 
-EVIDENCE_TYPES: Final[Mapping[str, Entry]] = MappingProxyType(
+EVIDENCE_TYPES: Final[Mapping[str, EvidenceTypeEntry]] = MappingProxyType(
     {
-        "sev-snp": Entry("sev_snp", {"sev-snp": r"[0-9a-f]{128}", "sev-snp-vlek": _PROVIDER}),
-        "tdx": Entry("tdx", {"tdx": r"[0-9a-f]{32}"}),
-        "nitro": Entry("nitro", {"nitro": r"i-[0-9a-f]{8,17}"}),
-        "nitro-tpm": Entry("nitro", {}),
-        "tpm2": Entry("tpm2", {"tpm2": r"[0-9a-f]{64}"}),
-        "nvidia-gpu": Entry("nvidia", {"nvidia-gpu": _SERIAL, "nvidia-switch": _SERIAL}),
-        "az-snp-vtpm": Entry("azure", {}),
-        "az-tdx-vtpm": Entry("azure", {}),
+        "sev-snp": EvidenceTypeEntry("sev_snp", {"sev-snp": r"[0-9a-f]{128}", "sev-snp-vlek": _PROVIDER}),
+        "tdx": EvidenceTypeEntry("tdx", {"tdx": r"[0-9a-f]{32}"}),
+        "nitro": EvidenceTypeEntry("nitro", {"nitro": r"i-[0-9a-f]{8,17}"}),
+        "nitro-tpm": EvidenceTypeEntry("nitro", {}),
+        "tpm2": EvidenceTypeEntry("tpm2", {"tpm2": r"[0-9a-f]{64}"}),
+        "nvidia-gpu": EvidenceTypeEntry("nvidia", {"nvidia-gpu": _SERIAL, "nvidia-switch": _SERIAL}),
+        "az-snp-vtpm": EvidenceTypeEntry("azure", {}),
+        "az-tdx-vtpm": EvidenceTypeEntry("azure", {}),
     }
 )

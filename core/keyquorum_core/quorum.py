@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from keyquorum_core.encoding.names import CUSTODIAN_ID
 from keyquorum_core.encoding.strict_json import Fields, kind_of
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.rule import Node, parse_rule
-from keyquorum_core.rule_search import MAX_SEEDS_EACH, Seeds, classes_of, count_seeds, fewest, minimal
+from keyquorum_core.rule import RuleNode, parse_rule
+from keyquorum_core.rule_search import MAX_SEEDS_EACH, RuleSeeds, classes_of, count_seeds, fewest, minimal
 
 __all__ = ["MAX_CUSTODIANS", "MAX_SEEDS_EACH", "Custodian", "Quorum", "Resilience", "explain", "load_quorum_document"]
 
@@ -279,7 +279,7 @@ class Quorum:
         return "; ".join(self._node.missing(self.mask(ids)))
 
 
-def _resilience(quorum: Quorum, node: Node, seeds: Seeds) -> Resilience:
+def _resilience(quorum: Quorum, node: RuleNode, seeds: RuleSeeds) -> Resilience:
     located = [custodian.jurisdiction for custodian in quorum.committee]
     masks = {
         jurisdiction: sum(1 << i for i, where in enumerate(located) if where == jurisdiction)

@@ -30,12 +30,12 @@ MAX_MEMBERS = 256
 """The most members and list items in a whole rule."""
 
 UNREACHABLE = 1 << 20
-"""The result of :meth:`Node.shortfall` if the condition cannot be met. It is larger than any committee."""
+"""The result of :meth:`RuleNode.shortfall` if the condition cannot be met. It is larger than any committee."""
 
 _MEMBERS = ("at_least", "of", "jurisdictions", "include", "all_of", "any_of")
 
 
-class Node(ABC):
+class RuleNode(ABC):
     """A condition on a set of custodians. Sets are given as masks."""
 
     __slots__ = ()
@@ -78,7 +78,7 @@ class Node(ABC):
 
 
 @dataclass(frozen=True, slots=True)
-class AtLeast(Node):
+class AtLeast(RuleNode):
     """At least ``count`` custodians of ``members``. An ``include`` is such a condition with count 1.
 
     ``text`` is the condition in words.
@@ -117,7 +117,7 @@ class AtLeast(Node):
 
 
 @dataclass(frozen=True, slots=True)
-class Jurisdictions(Node):
+class Jurisdictions(RuleNode):
     """Custodians from at least ``count`` different jurisdictions. ``members`` has one mask for each jurisdiction."""
 
     count: int
@@ -155,10 +155,10 @@ class Jurisdictions(Node):
 
 
 @dataclass(frozen=True, slots=True)
-class AllOf(Node):
+class AllOf(RuleNode):
     """The set meets every part."""
 
-    parts: tuple[Node, ...]
+    parts: tuple[RuleNode, ...]
 
     @property
     def mask(self) -> int:
@@ -194,10 +194,10 @@ class AllOf(Node):
 
 
 @dataclass(frozen=True, slots=True)
-class AnyOf(Node):
+class AnyOf(RuleNode):
     """The set meets at least one part."""
 
-    parts: tuple[Node, ...]
+    parts: tuple[RuleNode, ...]
 
     @property
     def mask(self) -> int:
@@ -225,18 +225,18 @@ class AnyOf(Node):
             yield from part.leaves()
 
 
-def _union(parts: Sequence[Node]) -> int:
+def _union(parts: Sequence[RuleNode]) -> int:
     mask = 0
     for part in parts:
         mask |= part.mask
     return mask
 
 
-def _grouped(part: Node) -> str:
+def _grouped(part: RuleNode) -> str:
     return f"({part.words()})" if isinstance(part, AllOf | AnyOf) else part.words()
 
 
-def parse_rule(rule: object, ids: Sequence[str], jurisdictions: Sequence[str]) -> tuple[Node, dict[str, object]]:
+def parse_rule(rule: object, ids: Sequence[str], jurisdictions: Sequence[str]) -> tuple[RuleNode, dict[str, object]]:
     """Parse a rule for the custodians ``ids``, which must be sorted. ``jurisdictions`` has the same order.
 
     Returns the parsed rule, and a deep copy of ``rule`` that consists of plain dicts, lists, strings and integers.
@@ -275,7 +275,7 @@ class _Parser:
         if self._members > MAX_MEMBERS:
             _malformed(path, "the rule is too large", f"at most {MAX_MEMBERS} members", self._members)
 
-    def rule(self, value: object, path: str, depth: int) -> tuple[Node, dict[str, object]]:
+    def rule(self, value: object, path: str, depth: int) -> tuple[RuleNode, dict[str, object]]:
         if not isinstance(value, Mapping):
             _malformed(path, "a rule is an object", "object", value)
         if depth > MAX_DEPTH:
@@ -288,7 +288,7 @@ class _Parser:
                 _malformed(path, "unknown field", f"one of {', '.join(_MEMBERS)}", name)
         if "of" in value and "at_least" not in value:
             _malformed(f"{path}.of", "needs a sibling at_least", "at_least and of together", "only of")
-        parts: list[Node] = []
+        parts: list[RuleNode] = []
         plain: dict[str, object] = {}
         if "at_least" in value:
             mask, whom = self._everyone, f"of the {len(self._bit)} custodians"
@@ -341,7 +341,7 @@ class _Parser:
             names.append(item)
         return names
 
-    def _include(self, value: object, path: str, parts: list[Node]) -> object:
+    def _include(self, value: object, path: str, parts: list[RuleNode]) -> object:
         if isinstance(value, Mapping):
             plain, node = self._included(value, path)
             parts.append(node)
@@ -370,8 +370,8 @@ class _Parser:
         hint = ", as text (in YAML write 'NO' in quotes)" if isinstance(name, bool) else ""
         _malformed(path, f"unknown {kind}", f"a {kind} of this committee{hint}", name)
 
-    def _rules(self, value: object, path: str, depth: int) -> tuple[tuple[Node, ...], list[dict[str, object]]]:
-        nodes: list[Node] = []
+    def _rules(self, value: object, path: str, depth: int) -> tuple[tuple[RuleNode, ...], list[dict[str, object]]]:
+        nodes: list[RuleNode] = []
         plains: list[dict[str, object]] = []
         for i, item in enumerate(self._list(value, path)):
             node, plain = self.rule(item, f"{path}[{i}]", depth + 1)

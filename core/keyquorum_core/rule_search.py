@@ -13,7 +13,7 @@ from itertools import combinations, product
 from math import comb, prod
 
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.rule import UNREACHABLE, Jurisdictions, Node
+from keyquorum_core.rule import UNREACHABLE, Jurisdictions, RuleNode
 
 MAX_SEEDS_EACH = 10_000
 """The most seeds that a rule may give to one custodian."""
@@ -23,7 +23,7 @@ _MAX_WORK = 2_000_000  # conditions that a search may evaluate: about a second
 class _Work:
     """Limits a search, so that no rule can keep the process busy for long."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: RuleNode) -> None:
         self._cost = sum(1 for _ in node.leaves())
         self._left = _MAX_WORK
 
@@ -33,7 +33,7 @@ class _Work:
         return self._left >= 0
 
 
-def classes_of(node: Node, jurisdictions: Sequence[str]) -> tuple[tuple[int, ...], ...]:
+def classes_of(node: RuleNode, jurisdictions: Sequence[str]) -> tuple[tuple[int, ...], ...]:
     """Group interchangeable custodians. Returns their positions in the committee.
 
     Two custodians are interchangeable if the same leaves of the rule name them. If the rule counts jurisdictions, they
@@ -48,7 +48,7 @@ def classes_of(node: Node, jurisdictions: Sequence[str]) -> tuple[tuple[int, ...
     return tuple(tuple(group) for group in groups.values())
 
 
-def _maximal_counts(node: Node, classes: Sequence[Sequence[int]], work: _Work) -> Iterator[tuple[int, ...]]:
+def _maximal_counts(node: RuleNode, classes: Sequence[Sequence[int]], work: _Work) -> Iterator[tuple[int, ...]]:
     """Each kind of maximal unqualified set, as the number of its members from each class.
 
     The search ends early when ``work`` is used up.
@@ -80,7 +80,7 @@ def _maximal_counts(node: Node, classes: Sequence[Sequence[int]], work: _Work) -
 
 
 @dataclass(frozen=True)
-class Seeds:
+class RuleSeeds:
     """The seeds of a rule. Their lists can take seconds and 80 MB, so they are made only for a rule that is used.
 
     Anyone can send a document with an invented rule, and it is parsed before its signatures are checked."""
@@ -118,7 +118,7 @@ class Seeds:
 
 
 @lru_cache(maxsize=32)
-def count_seeds(node: Node, ids: tuple[str, ...], jurisdictions: tuple[str, ...]) -> Seeds:
+def count_seeds(node: RuleNode, ids: tuple[str, ...], jurisdictions: tuple[str, ...]) -> RuleSeeds:
     """Refuses rules that give a custodian too many seeds."""
     classes = classes_of(node, jurisdictions)
     work = _Work(node)
@@ -148,10 +148,10 @@ def count_seeds(node: Node, ids: tuple[str, ...], jurisdictions: tuple[str, ...]
             next_step="Use fewer overlapping lists of custodians.",
         )
     count_of = {ids[i]: count for group, count in zip(classes, held, strict=True) for i in group}
-    return Seeds(ids, classes, tuple(found), total, count_of)
+    return RuleSeeds(ids, classes, tuple(found), total, count_of)
 
 
-def fewest(node: Node, classes: Sequence[Sequence[tuple[str, int]]]) -> tuple[str, ...]:
+def fewest(node: RuleNode, classes: Sequence[Sequence[tuple[str, int]]]) -> tuple[str, ...]:
     """The names of the fewest items (name, mask) whose union qualifies, found by branch and bound.
 
     Items do not overlap, and the items of one class are interchangeable.
@@ -179,7 +179,7 @@ def fewest(node: Node, classes: Sequence[Sequence[tuple[str, int]]]) -> tuple[st
     return tuple(sorted(best))
 
 
-def minimal(node: Node, classes: Sequence[Sequence[int]]) -> Iterator[int]:
+def minimal(node: RuleNode, classes: Sequence[Sequence[int]]) -> Iterator[int]:
     """The mask of one minimal quorum of each kind, until the limit of work is reached."""
     later = [sum(1 << i for group in classes[c:] for i in group) for c in range(len(classes) + 1)]
     work = _Work(node)

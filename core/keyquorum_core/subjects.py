@@ -26,7 +26,7 @@ _AFTER_NAME: Final = re.compile(r".* \(([0-9a-f]{12,64})\)")
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class KnownSubject:
     """A ``subject`` as revocations list it, with its ``names`` and the other ``digests`` that stand for it."""
 
     subject: str
@@ -34,9 +34,9 @@ class Known:
     digests: tuple[str, ...] = ()
 
     @staticmethod
-    def owner(identity: PublicIdentity, *names: str) -> Known:
+    def owner(identity: PublicIdentity, *names: str) -> KnownSubject:
         """The ledger shows an owner as the SHA-256 of its identity."""
-        return Known(identity.fingerprint, names, (hashlib.sha256(identity.to_bytes()).hexdigest(),))
+        return KnownSubject(identity.fingerprint, names, (hashlib.sha256(identity.to_bytes()).hexdigest(),))
 
     def matches(self, text: str) -> bool:
         """``text`` comes from :func:`plain`."""
@@ -67,6 +67,6 @@ def is_beginning(text: str) -> bool:
     return bool(_BEGINNING.fullmatch(text))
 
 
-def find(text: str, known: Iterable[Known]) -> tuple[str, ...]:
+def find(text: str, known: Iterable[KnownSubject]) -> tuple[str, ...]:
     """The subjects that the text can mean, sorted."""
     return tuple(sorted({each.subject for each in known if each.matches(text)}))[:MAX_FOUND]

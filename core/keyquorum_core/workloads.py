@@ -12,13 +12,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final
 
-from keyquorum_core.attestation.formats.jwt import Key, Token, key_of_jwk
+from keyquorum_core.attestation.formats.jwt import Key, WebToken, key_of_jwk
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity, peek_type
 from keyquorum_core.encoding.members import (
+    FieldKind,
     JsonRecord,
-    Kind,
     Sha256,
     Time,
     binary,
@@ -72,12 +72,12 @@ def sealing_info(cluster_id: str, custodian: str, fingerprint: str) -> bytes:
     return H("keyquorum/v1/sealed-token", cluster_id.encode(), custodian.encode(), fingerprint.encode())
 
 
-def read_token(token: str) -> Token:
+def read_token(token: str) -> WebToken:
     """NOT VERIFIED. Raises :class:`MalformedError`, which does not repeat the token."""
-    return Token.parse(token, "the workload's token")
+    return WebToken.parse(token, "the workload's token")
 
 
-def token_end(token: Token) -> int:
+def token_end(token: WebToken) -> int:
     """The first unix second in which the token is no longer valid. Raises ``TOKEN``."""
     end = token.claim("exp")
     if not isinstance(end, int | float) or not 0 < end < 2**53:
@@ -128,7 +128,7 @@ def without_unsupported_keys(published: object) -> list[object]:
 class FetchedKey:
     """A JSON Web Key. ``retired_at`` is the unix time at which its issuer no longer published it, or 0."""
 
-    jwk: Annotated[Mapping[str, object], Kind("object", lambda value: isinstance(value, dict))]
+    jwk: Annotated[Mapping[str, object], FieldKind("object", lambda value: isinstance(value, dict))]
     retired_at: Annotated[int, optional(integer(1), 0)] = 0
 
     def __post_init__(self) -> None:
@@ -268,7 +268,7 @@ class Issuer:
         keys = (each.public_key() for each in key_set.keys if not each.retired_at or at < each.retired_at)
         return replace(self, keys=tuple(keys))
 
-    def verify(self, token: Token, wanted_audience: str, at: int) -> None:
+    def verify(self, token: WebToken, wanted_audience: str, at: int) -> None:
         """Checks that the token was valid at unix second ``at``. Raises ``TOKEN``, ``EXPIRED``, ``NOT_YET_VALID``."""
         # Anyone can write a token, also one with the algorithm "none" or with keys in its header.
         if not any(token.is_signed_by(key) for key in self.keys):
@@ -302,7 +302,7 @@ class Issuer:
             if isinstance(start, str) or not start <= at + _SKEW:
                 raise RefusedError(Reason.NOT_YET_VALID, "the token is not valid yet", next_step="Compare the clocks.")
 
-    def _require_own(self, token: Token) -> None:
+    def _require_own(self, token: WebToken) -> None:
         """One key can sign for several issuers, as those of a cloud's Kubernetes clusters do."""
         if self.url.startswith(_SPIFFE):  # a JWT-SVID need not have the claim iss
             found = "/".join(str(token.claim("sub")).split("/")[:3])

@@ -11,7 +11,7 @@ from typing import Protocol
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.decide.records import Epoch
-from keyquorum_custodian.keys.epochs import Epochs, Falsify, HeldEpoch
+from keyquorum_custodian.keys.epochs import EpochsInUse, Falsify, HeldEpoch
 
 
 class Faults(Protocol):
@@ -69,7 +69,7 @@ class Canary:
             await self.faults.hold(key_id)
 
 
-def require_canary(epochs: Epochs, key_id: str) -> HeldEpoch:
+def require_canary(epochs: EpochsInUse, key_id: str) -> HeldEpoch:
     """The newest epoch of a canary key. Raises ``UNKNOWN_KEY``, or ``CANARY`` for any other key."""
     held = epochs.newest(key_id)
     if held is None:

@@ -21,7 +21,7 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.listeners.ports import parse_address
 
 if TYPE_CHECKING:
-    from keyquorum_core.attestation.services import Service
+    from keyquorum_core.attestation.services import AttestationService
     from keyquorum_core.operators.roster import Roster
 
 REQUESTS = "requests"
@@ -74,7 +74,7 @@ class CustodianConfig:
     max_decision_age: int = DECISION_AGE
     shutdown_grace: int = 10
     pkcs11_module: str = ""
-    attestation_services: tuple[Service, ...] = ()
+    attestation_services: tuple[AttestationService, ...] = ()
     waiting_period: int = 7 * 86400
     connect_to: tuple[str, ...] = ()
 
@@ -182,10 +182,10 @@ def parse_config(data: bytes, directory: Path) -> CustodianConfig:
     return CustodianConfig(directory, **texts, **limits, **more)  # type: ignore[arg-type]
 
 
-def _services(fields: Fields) -> tuple[Service, ...]:
-    from keyquorum_core.attestation.services import MAX_SERVICES, Service
+def _services(fields: Fields) -> tuple[AttestationService, ...]:
+    from keyquorum_core.attestation.services import MAX_SERVICES, AttestationService
 
-    return tuple(map(Service.parse, fields.list("attestation_services", max_items=MAX_SERVICES)))
+    return tuple(map(AttestationService.parse, fields.list("attestation_services", max_items=MAX_SERVICES)))
 
 
 def render_config(config: CustodianConfig) -> str:
@@ -222,7 +222,7 @@ def _toml(value: object) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def _render_service(service: Service) -> str:
+def _render_service(service: AttestationService) -> str:
     lines = [f"{name} = {_toml(value)}" for name, value in asdict(service).items() if name != "claims"]
     lines += [f"claims.{_toml(name)} = {_toml(value)}" for name, value in service.claims.items()]
     return "\n".join(["", "[[attestation_services]]", *lines, ""])

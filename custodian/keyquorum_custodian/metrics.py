@@ -16,7 +16,7 @@ from keyquorum_runtime.outlook.calendar import CalendarGauges
 _BUCKETS = (0.0002, 0.0003, 0.0004, 0.0005, 0.00075, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 1.0)
 
 
-class Metrics:
+class CustodianMetrics:
     """The metrics of one custodian. Each has its own registry, so that tests can run several custodians in one
     process."""
 

@@ -43,13 +43,13 @@ from keyquorum_gpu_worker.coordinator.key_release import may_get_quorum, obtain_
 from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
 from keyquorum_gpu_worker.coordinator.transfer import CHUNK_BYTES, patient, upload
 from keyquorum_gpu_worker.jail.head_start import HeadStart
-from keyquorum_gpu_worker.job_end import LAPSED, NOT_RUN, Ending, JobEnd
+from keyquorum_gpu_worker.job_end import LAPSED, NOT_RUN, JobEnd, JobOutcome
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, keep, with_lasting_cause
 from keyquorum_gpu_worker.machine.gpus import take_gpus
-from keyquorum_gpu_worker.plaintext import Sealed
+from keyquorum_gpu_worker.plaintext import EncryptedArtifact
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, shown, to_verify
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.retry import insist
 
@@ -68,7 +68,7 @@ _NOT_ON_RECORD = frozenset({Reason.STATE, Reason.SIGNATURE, Reason.SIGNATURE_MIS
 """Reasons with which the coordinator refuses a statement if it has not recorded this worker's release."""
 
 
-async def run_one(surroundings: Surroundings, job: Claimed[pb.Job]) -> JobEnd:
+async def run_one(surroundings: Surroundings, job: UnverifiedValue[pb.Job]) -> JobEnd:
     """Run one claimed job and report its end to the coordinator. If this is cancelled, it first removes all of the job.
 
     Raises :class:`JobLostError` if the job was cancelled or given to another worker, and :class:`KeyquorumError` if the
@@ -98,7 +98,7 @@ async def run_one(surroundings: Surroundings, job: Claimed[pb.Job]) -> JobEnd:
 
 
 async def _work(
-    surroundings: Surroundings, job: Claimed[pb.Job], telemetry: TelemetrySender
+    surroundings: Surroundings, job: UnverifiedValue[pb.Job], telemetry: TelemetrySender
 ) -> JobEnd | KeyquorumError:
     """Run the job. Returns its end, or the reason why its lease ended. All of the job's data is removed afterwards."""
     losing: asyncio.Future[KeyquorumError] = asyncio.get_running_loop().create_future()
@@ -143,7 +143,7 @@ class _Work:
     def __init__(
         self,
         surroundings: Surroundings,
-        job: Claimed[pb.Job],
+        job: UnverifiedValue[pb.Job],
         stop: Stop,
         lost: Callable[[str], None],
         lose: Callable[[KeyquorumError], None],
@@ -202,7 +202,7 @@ class _Work:
                 raise
             except KeyquorumError as error:
                 return await self._give_up(error)
-            end = Ending(self._job_id, keys, int(around.clock()), self._meeting.ranks if self._meeting else ())
+            end = JobOutcome(self._job_id, keys, int(around.clock()), self._meeting.ranks if self._meeting else ())
             self._telemetry.begin(keys.identity, combination.key.purpose_key("telemetry"))
             self._telemetry.note(
                 "key-released", {"custodians": len(combination.used), "lease_seconds": grant.terms.seconds}
@@ -247,10 +247,10 @@ class _Work:
         keys: JobKeys,
         key: DerivedKey,
         grant: QuorumLease,
-        end: Ending,
+        end: JobOutcome,
         beat: Heartbeat,
         files: ExitStack,
-    ) -> dict[str, Sealed]:
+    ) -> dict[str, EncryptedArtifact]:
         """Run the job while the lease is renewed. Returns its encrypted artifacts; ``files`` closes them. Afterwards,
         there is no plaintext any more."""
         lease = self._stop.lease = JobLease(grant, self._with.lease_clock)
@@ -345,7 +345,7 @@ class _Work:
         self, documents: JobDocuments, keys: JobKeys, roster: Roster
     ) -> tuple[Combination, QuorumLease]:
         around, parts = self._with, await self._data.parts(documents)
-        self._data.require_jail()
+        self._data.require_sandbox()
         windows, self._windows = self._windows if time.monotonic() - self._started < _FRESH_SECONDS else (), ()
         obtained = await obtain_key(
             around.link,
@@ -370,7 +370,12 @@ class _Work:
         return obtained
 
     async def _deliver(
-        self, documents: JobDocuments, keys: JobKeys, end: Ending, beat: Heartbeat, sealed: dict[str, Sealed]
+        self,
+        documents: JobDocuments,
+        keys: JobKeys,
+        end: JobOutcome,
+        beat: Heartbeat,
+        sealed: dict[str, EncryptedArtifact],
     ) -> None:
         """Upload the artifacts and send the signed statement. This waits as long as the job's time window lasts."""
         around, until = self._with, documents.manifest.not_after
@@ -407,7 +412,9 @@ class _Work:
         await self._telemetry.drain(around.telling_seconds)
         await insist(lambda: self._complete(documents, keys, end), patient(until), waits)
 
-    async def _deliver_at_once(self, end: Ending, beat: Heartbeat, sealed: dict[str, Sealed], until: int) -> None:
+    async def _deliver_at_once(
+        self, end: JobOutcome, beat: Heartbeat, sealed: dict[str, EncryptedArtifact], until: int
+    ) -> None:
         """Send small artifacts, the last telemetry and the statement in one call."""
         around, link = self._with, self._with.link
         request = pb.CompleteRequest(job_id=self._job_id)
@@ -429,7 +436,7 @@ class _Work:
 
         await insist(send, patient(until), around.waits(beat, "uploading"))
 
-    async def _complete(self, documents: JobDocuments, keys: JobKeys, end: Ending) -> None:
+    async def _complete(self, documents: JobDocuments, keys: JobKeys, end: JobOutcome) -> None:
         """Send the statement to the coordinator.
 
         If the coordinator was killed after it forwarded the shares, but before it recorded the release, it has no

@@ -44,7 +44,7 @@ class JobEnd:
         }
 
 
-class Ending:
+class JobOutcome:
     """Collects the contents of the result statement and signs it."""
 
     def __init__(self, job: str, keys: JobKeys, started_at: int, ranks: tuple[str, ...] = ()) -> None:

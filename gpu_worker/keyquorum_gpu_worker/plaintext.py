@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from keyquorum_core.datasets.code import executables_digest
-from keyquorum_core.encoding.streams import Sink, Source
+from keyquorum_core.encoding.streams import ByteSink, ByteSource
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.attachments import APART, FOLDER, MAX_FILES, PACKS, PRIVATE, SOFTWARE, StoredPart, read_parts
@@ -24,7 +24,7 @@ _COPY_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Sealed:
+class EncryptedArtifact:
     """An artifact's ciphertext in a temporary file or in memory. ``sha256`` is 32 bytes."""
 
     file: BinaryIO
@@ -39,7 +39,7 @@ def room_for_files(folder: ScratchFolder, manifest: Manifest) -> int:
 
 def unpack(
     key: bytes,
-    source: Source,
+    source: ByteSource,
     associated_data: bytes,
     folder: ScratchFolder,
     manifest: Manifest,
@@ -77,7 +77,7 @@ class Unpacking:
         self._executable: list[str] = []
         self.parts: dict[str, StoredPart] = {}
 
-    def read(self, key: bytes, source: Source, associated_data: bytes) -> None:
+    def read(self, key: bytes, source: ByteSource, associated_data: bytes) -> None:
         """Write the files of one artifact."""
         options, room = self._manifest.options, room_for_files(self._folder, self._manifest)
         most = len(self._manifest.subjects) + bool(options.apart) + 1
@@ -151,7 +151,7 @@ def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:
 
 
 class _HashedSource:
-    def __init__(self, source: Source, file_hash: FileHash) -> None:
+    def __init__(self, source: ByteSource, file_hash: FileHash) -> None:
         self._source = source
         self.hash = file_hash
 
@@ -161,7 +161,7 @@ class _HashedSource:
         return data
 
 
-def _pieces(source: Source, size: int) -> Iterator[bytes]:
+def _pieces(source: ByteSource, size: int) -> Iterator[bytes]:
     while size and (piece := source.read(min(size, _COPY_BYTES))):
         size -= len(piece)
         yield piece
@@ -224,7 +224,7 @@ def _open_plain(path: Path) -> BinaryIO:
 
 def seal_output(
     key: bytes, files: Mapping[str, tuple[Path, int, bool]], associated_data: bytes, sink: BinaryIO
-) -> tuple[Sealed, tuple[FileDigest, ...]]:
+) -> tuple[EncryptedArtifact, tuple[FileDigest, ...]]:
     """Encrypt the output files as a result bundle and write it to ``sink``. Raises :class:`RefusedError` (``BUNDLE``)
     for a file name that a bundle cannot contain."""
     limits = BundleLimits(max_files=max(1, len(files)), max_file_bytes=1 << 50, max_total_bytes=1 << 50)
@@ -239,7 +239,7 @@ def seal_output(
     return hashing.sealed(sink), digests
 
 
-def seal_log(key: bytes, log: bytearray, associated_data: bytes, sink: BinaryIO) -> Sealed:
+def seal_log(key: bytes, log: bytearray, associated_data: bytes, sink: BinaryIO) -> EncryptedArtifact:
     """Encrypt the log, write it to ``sink``, then wipe the log."""
     hashing = _Hashing(sink)
     with EncryptingWriter(key, hashing, associated_data) as writer:
@@ -248,7 +248,7 @@ def seal_log(key: bytes, log: bytearray, associated_data: bytes, sink: BinaryIO)
     return hashing.sealed(sink)
 
 
-class _Hashing(Sink):
+class _Hashing(ByteSink):
     """Writes to another sink and computes the size and SHA-256 of the data."""
 
     def __init__(self, sink: BinaryIO) -> None:
@@ -262,5 +262,5 @@ class _Hashing(Sink):
         self._size += count
         return count
 
-    def sealed(self, sink: BinaryIO) -> Sealed:
-        return Sealed(sink, self._size, self._digest.digest())
+    def sealed(self, sink: BinaryIO) -> EncryptedArtifact:
+        return EncryptedArtifact(sink, self._size, self._digest.digest())

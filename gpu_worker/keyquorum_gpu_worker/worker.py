@@ -15,12 +15,18 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.attempt.surroundings import JobInterruptedError
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.data_download import cache_of
 from keyquorum_gpu_worker.coordinator.heartbeat import GATHER_SECONDS
 from keyquorum_gpu_worker.coordinator.key_release import too_slow
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
-from keyquorum_gpu_worker.environment.checks import Check, check_gpu, check_installers, check_jail, check_network
+from keyquorum_gpu_worker.environment.checks import (
+    ProbeOutcome,
+    check_gpu,
+    check_installers,
+    check_network,
+    check_sandbox,
+)
 from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.jail import spare
@@ -30,7 +36,7 @@ from keyquorum_gpu_worker.job_end import LAPSED, JobEnd
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, part, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, part, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.expiry import DailyWarnings, own_expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
@@ -40,10 +46,10 @@ _TELLING_SECONDS = 2
 _LONGEST_PAUSE = 10.0
 
 
-def check_machine(config: WorkerConfig) -> tuple[dict[str, object], list[Check]]:
+def check_machine(config: WorkerConfig) -> tuple[dict[str, object], list[ProbeOutcome]]:
     """The jail's protections, and all checks. This blocks. Raises :class:`RefusedError` if no job can be confined."""
     scratch = choose_base(config.scratch)
-    layers, checks = check_jail(scratch)
+    layers, checks = check_sandbox(scratch)
     checks = check_installers(scratch, checks)
     if (nodes := check_network(config.nodes, layers)).ok or config.nodes.wanted:
         checks.append(nodes)
@@ -52,17 +58,19 @@ def check_machine(config: WorkerConfig) -> tuple[dict[str, object], list[Check]]
         checks.append(_check_evidence(load_sources(config)))
     except KeyquorumError as error:
         cause = f"{error.message}: {error.actual}" if error.actual else error.message
-        checks.append(Check("evidence", False, cause, error.next_step or "Check the evidence sections of worker.toml"))
+        checks.append(
+            ProbeOutcome("evidence", False, cause, error.next_step or "Check the evidence sections of worker.toml")
+        )
     return layers, checks
 
 
-def _check_evidence(sources: Collection) -> Check:
+def _check_evidence(sources: Collection) -> ProbeOutcome:
     began = time.monotonic()
     sources.probe()
     took = time.monotonic() - began
     # The first evidence can be slower than later ones, so this only warns.
     warning = f"; WARNING: {slow.message}, expected {slow.expected}" if (slow := too_slow(took)) else ""
-    return Check("evidence", True, f"{sources.name} in {took:.2f} s{warning}")
+    return ProbeOutcome("evidence", True, f"{sources.name} in {took:.2f} s{warning}")
 
 
 class Worker:
@@ -84,7 +92,7 @@ class Worker:
         self.share = whole_machine()
         self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
         self._provider = Provider(self._scratch, str(config.tls_key), config.egress_networks, network=config.nodes)
-        self._link: Link | None = None
+        self._link: CoordinatorLink | None = None
         self._job_id = self._seat = ""
         self._gathers = False  # it was started for a job on several machines, and waits for an absent coordinator
         self._draining = False
@@ -130,7 +138,7 @@ class Worker:
             "confinement": layers,
         }
 
-    def _keep_working_gpus(self) -> list[Check]:
+    def _keep_working_gpus(self) -> list[ProbeOutcome]:
         """Offer only the GPUs that have run a kernel. Returns one check for all of them, if there are any."""
         results = {gpu: check_gpu(self._scratch, gpu) for gpu in self.share.gpus}
         self.share = replace(self.share, gpus=tuple(gpu for gpu, check in results.items() if check.ok))
@@ -138,8 +146,8 @@ class Worker:
         failed = [check for check in results.values() if not check.ok]
         if failed:
             cause = f"{', '.join(check.name for check in failed)}: {failed[0].detail}"
-            return [Check("gpus", False, cause, failed[0].setting)]
-        return [Check("gpus", True, f"a kernel ran on each of {len(results)}")] if results else []
+            return [ProbeOutcome("gpus", False, cause, failed[0].setting)]
+        return [ProbeOutcome("gpus", True, f"a kernel ran on each of {len(results)}")] if results else []
 
     def sweep(self) -> None:
         """Remove the plaintext that killed processes have left. This blocks."""
@@ -175,7 +183,7 @@ class Worker:
             if self._draining:
                 raise JobLostError(Reason.STATE, "the attempt has ended, and this worker is stopping")
 
-    async def take_over(self, job: Claimed[pb.Job]) -> JobEnd:
+    async def take_over(self, job: UnverifiedValue[pb.Job]) -> JobEnd:
         """Run a job that another process of this worker has claimed. Raises the errors of :func:`run_one`."""
         await self._newest_roster(hint(job).job_id)
         await self._refresh()
@@ -213,7 +221,7 @@ class Worker:
         with contextlib.suppress(KeyquorumError):
             ignored(await link.once(link.workers.Report, request, timeout=_TELLING_SECONDS))
 
-    async def claim(self, job_id: str = "", room: pb.Room | None = None) -> Claimed[pb.Job]:
+    async def claim(self, job_id: str = "", room: pb.Room | None = None) -> UnverifiedValue[pb.Job]:
         """Claim a job. Without ``job_id``, this waits for one, which must fit into ``room``."""
         away = False
         pause = 0.2
@@ -253,7 +261,7 @@ class Worker:
                 # The coordinator has a newer roster. The job comes with the next call, so that it can be verified.
                 await asyncio.to_thread(self._rosters.follow, to_verify(response).roster)
 
-    async def _do(self, job: Claimed[pb.Job], *, beside_others: bool = False) -> JobEnd:
+    async def _do(self, job: UnverifiedValue[pb.Job], *, beside_others: bool = False) -> JobEnd:
         log = self._log.bind(job=hint(job).job_id[:32])
         log.info("job claimed")
         surroundings = Surroundings(
@@ -305,8 +313,8 @@ class Worker:
         await asyncio.to_thread(self._rosters.refresh)
         self._warnings.look([own_expiry(self._tls), *roster_expiries(self._rosters.current)[:1]], int(time.time()))
 
-    def _connect(self) -> Link:
+    def _connect(self) -> CoordinatorLink:
         if self._link is None:
-            self._link = Link(self._config, self._rosters.current, self._tls)
+            self._link = CoordinatorLink(self._config, self._rosters.current, self._tls)
         self._link.follow(self._rosters.current)
         return self._link

@@ -15,9 +15,9 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import keyquorum
-from keyquorum.gateway.calls import Metrics as GatewayMetrics
-from keyquorum_admission.metrics import Metrics as WebhookMetrics
-from keyquorum_coordinator.metrics import Metrics
+from keyquorum.gateway.calls import GatewayMetrics
+from keyquorum_admission.metrics import AdmissionMetrics as WebhookMetrics
+from keyquorum_coordinator.metrics import CoordinatorMetrics
 from keyquorum_core.drill_report import NAMES
 from keyquorum_core.errors import Reason
 from keyquorum_gpu_worker.cli.health_probes import answering_probes
@@ -163,7 +163,7 @@ def samples(scene):
     files = scene.layout.coordinator / "coordinator.toml", scene.layout.custodian("ch-1") / "custodian.toml"
     eventually(lambda: "losses_survivable{" in scrape(files[0]), "the coordinator has looked at the key", 90)
     eventually(lambda: "calendar_due{" in scrape(files[0]), "the coordinator has a calendar", 90)
-    drilled = Metrics()
+    drilled = CoordinatorMetrics()
     record = SimpleNamespace(last_passed=1, passed=True, detect_ms=1, recover_ms=1, duration_ms=1)
     drilled.track_drills(lambda: dict.fromkeys(NAMES, record), lambda: 2)
     texts = [*map(scrape, files), WebhookMetrics().text().decode(), generate_latest(drilled.registry).decode()]

@@ -6,8 +6,8 @@ from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.decide.release.rights import Rights
 from keyquorum_custodian.decide.transitions import retained_changes as retained
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.transitions.kept import Kept
+from keyquorum_custodian.ledger.changes import LedgerChanges
+from keyquorum_custodian.transitions.kept import RetainedChanges
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from tests.explore.kept.search import FALSE, HIDDEN, STUCK, UNDONE
 
@@ -16,11 +16,11 @@ ONLY_LOST = Sources._layers, "for lost in layers", "for lost in layers[:-1] or l
 DEFENCES = {
     # Each has the family, the promise that breaks, and the edit with its story.
     "the log's own change restricts too": (
-        "revocations", HIDDEN, Changes.restricting, "[found, *kept]", "kept or [found]", "revoke alice, continue, sign"
+        "revocations", HIDDEN, LedgerChanges.restricting, "[found, *kept]", "kept or [found]", "revoke alice, continue, sign"
     ),
     "a kept change restricts too": ("ciphers", UNDONE, Sources._layers, "self.log.lost_depth + 1", "1", ONCE),
     "only a decided change ends it": (
-        "ciphers", UNDONE, Sources._of_ledger, "settled = log.decided_size", "settled = MAX_INTEGER", ONCE
+        "ciphers", UNDONE, Sources._of_ledger, "settled = log.committed_size", "settled = MAX_INTEGER", ONCE
     ),
     "only a later change ends it": (
         "ciphers", UNDONE, retained._is_newer, "issued_at > retained.since", "issued_at > 0", ONCE
@@ -58,22 +58,22 @@ DEFENCES = {
         "transfers", STUCK, retained.supersedes, "change.means == lost.means", "False", "accept, wait, continue, wait"
     ),
     "only a list with its entries ends a revocation": (
-        "revocations", UNDONE, Kept._is_superseded,
+        "revocations", UNDONE, RetainedChanges._is_superseded,
         "if retained.tag == REVOCATIONS_TAG", "if False", "revoke alice, continue, revoke bob"
     ),
     "each lost log counts": (
-        "revocations", UNDONE, Kept._load,
+        "revocations", UNDONE, RetainedChanges._load,
         "self._kept.setdefault(str(tag), [])", "self._kept[str(tag)] = []; self._kept[str(tag)]",
         "revoke alice, continue, revoke bob, continue",
     ),
     "documents restrict from the approval on": (
-        "revocations", UNDONE, Kept.keep, "listener()", "pass", "revoke alice, continue"
+        "revocations", UNDONE, RetainedChanges.keep, "listener()", "pass", "revoke alice, continue"
     ),
     "a decided document restricts beside the newest": (
         "revocations", HIDDEN, LedgerDocuments.update, "(*newest, *decided)", "newest",
         "revoke bob, continue, revoke alice, lift alice",
     ),
-    "statements name what is held back": ("ciphers", FALSE, Kept._in_force, "if each is not None", "if False", ONCE),
+    "statements name what is held back": ("ciphers", FALSE, RetainedChanges._in_force, "if each is not None", "if False", ONCE),
     # After a lost approval, its kept mark refuses too. So only a log that has lost none shows this defence.
     "the log's own refusal counts": (
         "approvals", FALSE, Approvers._in_force, "not view.value(", "0 and view.value(", "continue, refuse"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from keyquorum.cluster.heirs import earlier_identities
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, Withdrawal
-from keyquorum_core.changes.transfers import walk_givers
+from keyquorum_core.changes.transfers import walk_previous_owners
 from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.release import rights
 from keyquorum_custodian.decide.release.rights import Rights
@@ -39,7 +39,7 @@ DEFENCES = {
         14, Names.holders, "[present, ", "[", "grant rejoin revoke_id transfer"
     ),
     "and the revoker's retirement": (
-        3, Names.holders, "_retired_in(givers)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
+        3, Names.holders, "_retired_in(previous_owners)", "_retired_in(())", "grant rejoin revoke_id transfer transfer"
     ),
     "a service's revocation too": (
         14, rights._check_service_passed_on, "_require_not_revoked(", "(",
@@ -61,7 +61,7 @@ DEFENCES = {
         81, earlier_identities, "in chains", "in chains[:1]", "create transfer transfer revoke_name"
     ),
     "and removes in each": (
-        81, walk_givers, "of_any_heir=True))", "of_any_heir=True))[:1]", "grant transfer transfer remove"
+        81, walk_previous_owners, "of_any_heir=True))", "of_any_heir=True))[:1]", "grant transfer transfer remove"
     ),
     "a thief's rights stop": (2, Names.require_signature, "step.by_operators", "False", "grant transfer"),
     "a member lists no grant": (0, DataSetValue.effect, "self.grants and", "False and", "team grant member_signs"),

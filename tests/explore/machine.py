@@ -20,12 +20,12 @@ from unittest import mock
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_custodian.ceremonies.make import Making
-from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.ceremonies.make import MakeParticipant
+from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keys.epochs import load_epoch
 from keyquorum_custodian.keystore.restore_state import RestoreState
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 
 __all__ = ["Answer", "Machine", "State", "repeatable"]
 
@@ -74,7 +74,7 @@ class Machine:
     the first roster under which it is a restored custodian, or 0 if it never is.
     """
 
-    def __init__(self, nodes: Sequence[Node], restored: int = 0) -> None:
+    def __init__(self, nodes: Sequence[CustodianNode], restored: int = 0) -> None:
         self.name = nodes[0].config.id
         self.restored = restored
         self._nodes = nodes
@@ -97,7 +97,7 @@ class Machine:
             known = self._states[roster, facts] = State(roster, facts, answered, bytes(image))
         return known
 
-    def _load(self, node: Node, image: bytes) -> None:
+    def _load(self, node: CustodianNode, image: bytes) -> None:
         store = node.keystore
         store._db = sqlite3.connect(":memory:", isolation_level=None)
         store._db.deserialize(image)
@@ -108,7 +108,7 @@ class Machine:
             if row.state != DESTROYED and (row.key_id, row.epoch) not in node.restore_state.withheld:
                 node.epochs.add(load_epoch(store, row, self.name, certificates), int(node.clock()))
 
-    def act(self, state: State, call: Callable[[Node], Any]) -> tuple[State, Any]:
+    def act(self, state: State, call: Callable[[CustodianNode], Any]) -> tuple[State, Any]:
         """The state after a call, and what it returned or the error it raised."""
         node = self._nodes[state.roster]
         if self._loaded is not state:
@@ -136,17 +136,17 @@ class Machine:
 @contextmanager
 def repeatable() -> Iterator[None]:
     """In this context, a custodian always draws, signs or seals the same value for the same purpose."""
-    make_key, propose = Making._make_key, Rebuilding.propose
+    make_key, propose = MakeParticipant._make_key, RebuildParticipant.propose
     made: dict[tuple[str, str], Any] = {}
     signed: dict[tuple[str, str, bytes], bytes] = {}
 
-    def make_key_once(self: Making, plan: Any) -> Any:
+    def make_key_once(self: MakeParticipant, plan: Any) -> Any:
         where = (self._seat.me, plan.digest)
         if where not in made:
             made[where] = make_key(self, plan)
         return made[where]
 
-    async def propose_once(self: Rebuilding, row: Any, plan: Any, *, fresh: bool) -> bytes:
+    async def propose_once(self: RebuildParticipant, row: Any, plan: Any, *, fresh: bool) -> bytes:
         key = made.setdefault(("target", plan.digest), RecipientKey.generate(plan.suite))
         with mock.patch(
             "keyquorum_custodian.ceremonies.rebuild.RecipientKey", SimpleNamespace(generate=lambda suite: key)
@@ -169,7 +169,7 @@ def repeatable() -> Iterator[None]:
         mock.patch("keyquorum_core.ceremony.make.new_parts", new_parts),
         mock.patch("keyquorum_core.backup.testimony.sign", sign_once),
         mock.patch("keyquorum_custodian.ceremonies.context.sign", sign_once),
-        mock.patch.object(Making, "_make_key", make_key_once),
-        mock.patch.object(Rebuilding, "propose", propose_once),
+        mock.patch.object(MakeParticipant, "_make_key", make_key_once),
+        mock.patch.object(RebuildParticipant, "propose", propose_once),
     ):
         yield

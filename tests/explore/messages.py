@@ -11,8 +11,8 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MAKING
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_custodian.ceremonies.steps import Ceremonies
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.ceremonies.steps import CeremonyParticipant
+from keyquorum_custodian.node import CustodianNode
 from tests.explore.machine import Answer, Machine, State
 from tests.support.ceremonies import addressed
 
@@ -28,11 +28,11 @@ class Move:
     """
 
     name: str
-    call: Callable[[Ceremonies, str], Any]
+    call: Callable[[CeremonyParticipant, str], Any]
     needs: frozenset[Answer] = frozenset()
     never: bool = False
 
-    def to(self, name: str) -> Callable[[Node], Any]:
+    def to(self, name: str) -> Callable[[CustodianNode], Any]:
         """The call that delivers it to that custodian."""
         return lambda node: self.call(node.ceremonies, name)
 
@@ -101,7 +101,7 @@ def write_making(
     assert plan.kind in MAKING
     states = dict(states)
 
-    def all_say(call: Callable[[Ceremonies, str], Any]) -> dict[str, Any]:
+    def all_say(call: Callable[[CeremonyParticipant, str], Any]) -> dict[str, Any]:
         said = {}
         for name, machine in machines.items():
             states[name], said[name] = machine.act(states[name], lambda node, name=name: call(node.ceremonies, name))

@@ -24,16 +24,16 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.legacy.revocation_lists import OPERATORS_COVERED
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations
-from keyquorum_custodian.decide.documents import Source
-from keyquorum_custodian.keystore.restore_state import Mark, RestoreState
+from keyquorum_custodian.decide.documents import DocumentSource
+from keyquorum_custodian.keystore.restore_state import RestoreRecord, RestoreState
 from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.trust import bulletins
 
 ALICE, OTHER, CLUSTER_ID, NOW = "a" * 64, "b" * 64, "c" * 64, 1_800_000_000
 TOPIC, OLGA = Topic(REVOCATIONS.name), Identity.generate()
-WAITING = Mark("", "", "", NOW)
-PROVED, UNHEARD = Mark("", "", "", NOW, NOW), Mark("", "", "", NOW, NOW, without=("another",))
+WAITING = RestoreRecord("", "", "", NOW)
+PROVED, UNHEARD = RestoreRecord("", "", "", NOW, NOW), RestoreRecord("", "", "", NOW, NOW, without=("another",))
 read = cache(peek_bulletin)
 
 
@@ -81,7 +81,7 @@ class Ledger:
 @cache
 def enters(newest, change):
     try:
-        rules.judge(rules.leaf_of(change, NOW), change, Ledger(True, newest, False))
+        rules.judge(rules.ledger_entry_of(change, NOW), change, Ledger(True, newest, False))
     except KeyquorumError:
         return False
     return True
@@ -92,7 +92,7 @@ class Custodian(NamedTuple):
 
     served_before: bool
     document: bytes = b""
-    mark: Mark | None = None
+    mark: RestoreRecord | None = None
     meta: frozenset = frozenset()
     memory: tuple = ()
     covered: bool = False
@@ -128,7 +128,7 @@ def _run(custodian, upgraded, newest, marked, given, source):
     )
     older = OlderList(ledger, held, disk, restore, served_before=custodian.served_before)
     vars(older).update(custodian.memory)
-    for document, by in ((given, source), (newest, Source.LEDGER)):
+    for document, by in ((given, source), (newest, DocumentSource.LEDGER)):
         _ = older.covered  # the coordinator can ask for offers at any time
         with suppress(KeyquorumError):
             held.accept(document, by)
@@ -175,7 +175,7 @@ class World(NamedTuple):
         """The owners that are revoked."""
         return (OTHER, ALICE)[: len(self.older)]
 
-    def run(self, custodian, given=b"", source=Source.PIN):
+    def run(self, custodian, given=b"", source=DocumentSource.PIN):
         return _run(custodian, self.upgraded, self.newest, self.marked, given, source)
 
     def with_seat(self, at, seat):
@@ -279,7 +279,7 @@ class Search:
         custodian, peers = world.seats[at].custodian, [world.seats[each].custodian for each in heard]
         for peer in peers:
             if peer.document in (*world.older, *world.changes):  # it takes no change that the ledger lacks
-                custodian = world.run(custodian, peer.document, Source.LEDGER)
+                custodian = world.run(custodian, peer.document, DocumentSource.LEDGER)
         if any(objects(peer.document, custodian.document) for peer in peers):
             return world.with_custodian(at, custodian)
         is_proved = len([each for each in peers if each.mark in (None, PROVED)]) == len(world.seats) - 1

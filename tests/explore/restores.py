@@ -13,11 +13,11 @@ from keyquorum_core.backup.testimony_checks import Proof
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_custodian.ceremonies.steps import Ceremonies, Proposed
+from keyquorum_custodian.ceremonies.steps import CeremonyParticipant, Proposed
 from tests.explore.machine import Machine, State
 from tests.explore.messages import Move, Written
 from tests.explore.search import Joint, Search
@@ -62,7 +62,9 @@ def serving(machines: Mapping[str, Machine], roster: int, made: Written | None =
         for name, machine in machines.items():
             if machine.restored == number:
                 said = [
-                    _testimony(other, states[other.name], name) for other in machines.values() if other is not machine
+                    _recovery_statement(other, states[other.name], name)
+                    for other in machines.values()
+                    if other is not machine
                 ]
                 states[name], proof = _vouch(machine, states[name], said)
                 assert isinstance(proof, Proof), proof
@@ -75,11 +77,16 @@ def replacement(
     """The operators have a restored custodian get the seeds of an epoch that was made since its backup. ``thief``: the
     identity that it had before."""
     certificate = peek_certificate(made.certificate)
-    changes = {"kind": Kind.REPLACE, "certificate": certificate.digest, "target": name, "policy": made.plan.policy}
+    changes = {
+        "kind": CeremonyKind.REPLACE,
+        "certificate": certificate.digest,
+        "target": name,
+        "policy": made.plan.policy,
+    }
     plan = committee.plan(made.plan.key_id, made.plan.epoch, made.plan.suite, **changes)
     envelope, me = order(committee, plan), plan.ceremony_id
 
-    def propose(custodian: Ceremonies, _: str) -> Proposed:
+    def propose(custodian: CeremonyParticipant, _: str) -> Proposed:
         try:
             return custodian.propose(envelope, made.certificate)
         except StateError as error:
@@ -100,15 +107,15 @@ def replacement(
             gifts.append((statement, SealedPart(each, name, sealed)))
     asked = RebuildRequest(plan.digest, name, RecipientKey.generate().public, int(committee.clock()))
     stolen = sign(thief, REBUILD_REQUEST_TYPE, asked.to_payload())
-    givers = frozenset((other, me, "give") for other in machines if other != name)
+    previous_owners = frozenset((other, me, "give") for other in machines if other != name)
     yield Move("propose", propose, made.answered("confirm"))
     yield Move("cancel", lambda custodian, _: custodian.cancel(me))
     yield give
     yield Move("give to the thief", lambda custodian, _: custodian.give(me, stolen), never=True)
-    yield Move("restore", lambda custodian, _: custodian.restore(me, made.certificate, gifts), givers)
+    yield Move("restore", lambda custodian, _: custodian.restore(me, made.certificate, gifts), previous_owners)
 
 
-def _testimony(machine: Machine, state: State, subject: str) -> bytes:
+def _recovery_statement(machine: Machine, state: State, subject: str) -> bytes:
     """What a custodian testifies to one that was restored. All questions have the same nonce."""
     _, answer = machine.act(state, lambda node: node.restoration.testify(subject, bytes(32), {})[0])
     return answer
@@ -147,20 +154,20 @@ class SearchWithRestores(Search):
             if state.waits:
                 for other, theirs in zip(self._honest, joint.states, strict=True):
                     if other is not machine:
-                        word = self._testimony(other, theirs, machine.name)
+                        word = self._recovery_statement(other, theirs, machine.name)
                         yield f"{other.name} testifies to {machine.name}", joint._replace(word=word)
                 after = self._return(machine, state, joint.word)
                 if after is not state:
                     yield f"{machine.name} returns", joint.put(place, after)._replace(word=b"")
 
-    def _testimony(self, machine: Machine, state: State, subject: str) -> bytes:
+    def _recovery_statement(self, machine: Machine, state: State, subject: str) -> bytes:
         if (state, subject) not in self._words:
-            self._words[state, subject] = _testimony(machine, state, subject)
+            self._words[state, subject] = _recovery_statement(machine, state, subject)
         return self._words[state, subject]
 
     def _return(self, machine: Machine, state: State, word: bytes) -> State:
         """Try to return a restored custodian to service with this testimony, if any, and the corrupt custodian's."""
         if (state, word) not in self._returned:
-            lie = self._testimony(self._corrupt, self._corrupt.opened[state.roster], machine.name)
+            lie = self._recovery_statement(self._corrupt, self._corrupt.opened[state.roster], machine.name)
             self._returned[state, word], _ = _vouch(machine, state, [each for each in (word, lie) if each])
         return self._returned[state, word]

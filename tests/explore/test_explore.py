@@ -18,11 +18,11 @@ from keyquorum_core.backup.testimony_checks import judge
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest
-from keyquorum_core.ceremony.states import State as Stage
+from keyquorum_core.ceremony.states import CeremonyState as Stage
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
 from keyquorum_custodian.backup import rejoin
-from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.ceremonies.steps import Steps
 from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.keystore.records import SeedRecords, plain
@@ -168,7 +168,7 @@ def test_without_checks_of_repeated_messages_it_finds_seeds_given_to_a_stranger(
     async def check_first_time_only(self, row, *others):
         return self._seat if row.state is Stage.GIVEN else await check(self, row, *others)
 
-    monkeypatch.setattr(Rebuilding, "give", give)
+    monkeypatch.setattr(RebuildParticipant, "give", give)
     monkeypatch.setattr(Steps, "_check_step", check_first_time_only)
     with pytest.raises(Violation, match="give to a stranger"):
         search(committee, (), repair=True, roster=True).run()

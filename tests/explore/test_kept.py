@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import pytest
 
-from keyquorum_custodian.ceremonies.destroy import Destroying
-from keyquorum_custodian.ceremonies.following import Following
-from keyquorum_custodian.transitions.kept import Kept
+from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
+from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.transitions.kept import RetainedChanges
 from tests.explore.cases_of_forks import DEFENCES, ONCE, TWICE
 from tests.explore.epochs.defences import Defence
 from tests.explore.kept import notices
@@ -76,11 +76,11 @@ def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
 @pytest.mark.parametrize(
     ("promise", "edit"),
     [
-        (notices.ERASED, (Destroying.carry_out, "was_stopped(seat, erasure)", "False")),
-        (notices.ERASED, (Kept.keep, "self._overtaken(earlier)", "()")),
-        (notices.ERASED, (Kept.keep, "!= owners.Notice.KIND", "!= 0")),
-        (notices.FORGOTTEN, (Following._store, "index < log.keys_followed", "False")),
-        (notices.FORGOTTEN, (Following._register, "!= DEREGISTER", "== REGISTER")),
+        (notices.ERASED, (DestroyParticipant.carry_out, "was_stopped(seat, erasure)", "False")),
+        (notices.ERASED, (RetainedChanges.keep, "self._overtaken(earlier)", "()")),
+        (notices.ERASED, (RetainedChanges.keep, "!= owners.Notice.KIND", "!= 0")),
+        (notices.FORGOTTEN, (LedgerEffects._store, "index < log.keys_followed", "False")),
+        (notices.FORGOTTEN, (LedgerEffects._register, "!= DEREGISTER", "== REGISTER")),
     ],
 )
 def test_without_a_defence_a_notice_does_not_keep_its_epoch(families, monkeypatch, promise, edit):

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from tests.explore.ledger.moves import Story
 from tests.explore.ledger.scene import Cluster, Defence, Leaf, Successor
 from tests.explore.ledger.search import LedgerSearch, Promise
@@ -60,9 +60,9 @@ def test_no_order_of_events_breaks_a_promise(cluster, story):
     search = LedgerSearch(cluster, story)
     print(search.run(), "states")
     void = {Leaf.FOREIGN, Leaf.STOLEN, Leaf.LATE_CHANGE, Leaf.LATE_RELEASE, Leaf.NO_CONTENT}
-    assert {leaf for leaf, outcome in search.reports if outcome is Outcome.DECIDED} == set(story.leaves) - void
-    assert ((Leaf.GRANT, Outcome.FAILED) in search.reports) == (Leaf.LATE_CHANGE in story.leaves)
-    assert ((Leaf.WITHDRAWAL, Outcome.IN_FORCE) in search.reports) == (Leaf.WITHDRAWAL in story.leaves)
+    assert {leaf for leaf, outcome in search.reports if outcome is ChangeOutcome.DECIDED} == set(story.leaves) - void
+    assert ((Leaf.GRANT, ChangeOutcome.FAILED) in search.reports) == (Leaf.LATE_CHANGE in story.leaves)
+    assert ((Leaf.WITHDRAWAL, ChangeOutcome.IN_FORCE) in search.reports) == (Leaf.WITHDRAWAL in story.leaves)
 
 
 ATTACKS = [

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import pytest
 
 from tests.explore.cases_of_rosters import FIVE, THREE, WITNESSED
-from tests.explore.rosters.adapter import Memory, Rules, Shown, checks, leaf_of
+from tests.explore.rosters.adapter import Memory, Rules, Shown, checks, ledger_entry_of
 from tests.explore.rosters.chains import Link, first_roster
 from tests.explore.rosters.forks import Attack, Harm, attacks
 from tests.explore.rosters.recovery import has_missed_its_voters, stuck, with_newest
@@ -126,7 +126,7 @@ def serving_late(rules, first):
     """The chains at whose end a custodian with the first roster serves, although custodians or their keys differ."""
     for last in first.chains(2):
         if last.log == first.log and last.roster.custodians != first.roster.custodians:
-            sizes = tuple((each, leaf_of(last) + 2) for each in last.everyone)
+            sizes = tuple((each, ledger_entry_of(last) + 2) for each in last.everyone)
             shown = Shown(last, sizes, fresh=-1, stopped=-1)
             if any(rules.run(me, Memory(first, decided=2), shown).serves for me in first.custodians):
                 yield last.title
@@ -145,9 +145,9 @@ def test_no_custodian_goes_on_serving_under_a_replaced_committee(rules, first):
 def test_a_custodian_decides_nothing_after_its_log_or_its_vote_has_ended(rules, part, steps):
     (check,) = (each for each in checks() if part in each)
     last = WITNESSED.then(steps)
-    shown = Shown(last, tuple((each, leaf_of(last) + 2) for each in last.everyone), fresh=-1, stopped=0)
+    shown = Shown(last, tuple((each, ledger_entry_of(last) + 2) for each in last.everyone), fresh=-1, stopped=0)
     view = WITNESSED.custodians[0], Memory(WITNESSED, decided=2), shown
-    assert rules.run(*view).decided == leaf_of(last.chain[1]) + 1 < Rules(without=check).run(*view).decided
+    assert rules.run(*view).decided == ledger_entry_of(last.chain[1]) + 1 < Rules(without=check).run(*view).decided
 
 
 def test_a_custodian_that_has_missed_all_voters_of_a_roster_needs_a_further_one(rules):

@@ -3,18 +3,18 @@
 import json
 from pathlib import Path
 
-from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.decided import CommitDeclaration
 from keyquorum_core.changes.owners import KINDS
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import STATEMENT_TYPE, Statement
-from keyquorum_core.changes.transfers import Acceptance, Transfer
+from keyquorum_core.changes.statement import STATEMENT_TYPE, LedgerStatement
+from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
 from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.legacy.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
-from keyquorum_runtime.outlook.prospects import Outlook
+from keyquorum_runtime.outlook.prospects import ReleaseDryRun
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 
@@ -50,7 +50,7 @@ def _of_transfers(payload_type):
 
 def _transfer(data):
     change = Bulletin.parse(data)
-    return {"waited": Waited, "acceptance": Acceptance}.get(change.kind, Transfer).read(change)
+    return {"waited": Waited, "acceptance": Acceptance}.get(change.kind, OwnerTransfer).read(change)
 
 
 def _decisions():
@@ -59,7 +59,7 @@ def _decisions():
 
 
 CHANGES = (
-    Target("decided", lambda data: Decided.read(Bulletin.parse(data)), _decisions, 1 << 13),
+    Target("decided", lambda data: CommitDeclaration.read(Bulletin.parse(data)), _decisions, 1 << 13),
     Target("transfer", _transfer, lambda: _of_transfers(CHANGE_TYPE), 1 << 15),
     Target("deletion", Deletion.parse, lambda: _of_transfers(DELETION_TYPE), 1 << 13),
     Target("change", name_of, lambda: _envelopes(CHANGE_TYPE), 1 << 15),
@@ -67,6 +67,6 @@ CHANGES = (
         "change-body", _body, lambda: [each for each in _payloads(CHANGE_TYPE) if b'"body":{}' not in each], 1 << 15
     ),
     Target("old-epochs", lambda data: OldEpochs.read(Bulletin.parse(data)), _epoch_lists, 1 << 15),
-    Target("statement", Statement.parse, lambda: _payloads(STATEMENT_TYPE)),
-    Target("outlook", Outlook.parse, lambda: [bytes.fromhex(each["outlook_hex"]) for each in _outlooks()]),
+    Target("statement", LedgerStatement.parse, lambda: _payloads(STATEMENT_TYPE)),
+    Target("outlook", ReleaseDryRun.parse, lambda: [bytes.fromhex(each["outlook_hex"]) for each in _outlooks()]),
 )

@@ -19,11 +19,11 @@ from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.listing import read_listing
-from keyquorum_core.datasets.parts import DataInput, Parts, inputs_digest
+from keyquorum_core.datasets.parts import DataInput, DataSetParts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job.attachments import StoredPart, read_parts, write_parts
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
-from keyquorum_runtime.blocks.records import Record
+from keyquorum_runtime.blocks.records import StoreRecord
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 
@@ -39,7 +39,7 @@ def _payloads(kind):
 
 def _parts(data):
     inputs = [DataInput(_seeds("header")[0])]
-    return Parts(inputs).add(inputs_digest(inputs) + data)
+    return DataSetParts(inputs).add(inputs_digest(inputs) + data)
 
 
 DATA_SETS = (
@@ -78,7 +78,7 @@ DATA_SETS = (
 )
 
 
-_MAILBOX = Record("ab" * 32, {"mailboxes": [{"owner": "alice", "envelope": b"{}"}]})
+_MAILBOX = StoreRecord("ab" * 32, {"mailboxes": [{"owner": "alice", "envelope": b"{}"}]})
 _ENTRIES = (
     b'{"cluster":"demo","name":"main","made_at":1,"origin":"demo/ledger"}',
     b'{"path":"bulletins/policy.json","is_tile":false,"content":{"base64":"e30="}}',
@@ -97,7 +97,7 @@ _REFUSAL = b"<DeleteResult><Error><Code>AccessDenied</Code><Message>Access Denie
 
 
 def _record(data):
-    things.check_rows(things.Thing(things.MAILBOX, "alice"), Record.parse(data).tables)
+    things.check_rows(things.Thing(things.MAILBOX, "alice"), StoreRecord.parse(data).tables)
 
 
 RECORDS = (

@@ -13,10 +13,10 @@ from typing import Any
 
 from keyquorum.prepare.pipeline import parse_pipeline
 from keyquorum_admission.manifests import read_manifests
-from keyquorum_admission.review import Seat
+from keyquorum_admission.review import Webhook
 from keyquorum_core.backup.file import BackupOpening, BackupStatement
-from keyquorum_core.backup.records import read_records, unpack_leaves
-from keyquorum_core.backup.testimony import TESTIMONY_TYPE_2, Testimony
+from keyquorum_core.backup.records import read_records, unpack_entries
+from keyquorum_core.backup.testimony import TESTIMONY_TYPE_2, RecoveryStatement
 from keyquorum_core.ceremony.make import Commitments, EpochCertificate, PartsHeader
 from keyquorum_core.ceremony.parts import CeremonyKey
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -31,10 +31,10 @@ from keyquorum_core.job.bundle import read_bundle, write_bundle
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
 from keyquorum_core.job.manifest import parse as parse_manifest
 from keyquorum_core.job.provenance import ProvenanceStatement
-from keyquorum_core.job.statements import Opening as JobOpening
+from keyquorum_core.job.statements import KeyCommitment as JobOpening
 from keyquorum_core.job.statements import ResultStatement
-from keyquorum_core.job.telemetry import Batch, Record
-from keyquorum_core.leaves.types import parse_leaf
+from keyquorum_core.job.telemetry import Batch, TelemetryEvent
+from keyquorum_core.leaves.types import parse_ledger_entry
 from keyquorum_core.ledger.add_checkpoint import AddCheckpoint
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogKeys, open_checkpoint
@@ -48,7 +48,14 @@ from keyquorum_core.operators.roster import Roster, parse_operators
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.key_request import KeyRequest
-from keyquorum_core.release.protocol import NO_LEASE, Leaf, LeaseTerms, Window, decode_share, encode_share
+from keyquorum_core.release.protocol import (
+    NO_LEASE,
+    LeaseTerms,
+    ReleaseEntry,
+    WindowStatement,
+    decode_share,
+    encode_share,
+)
 from keyquorum_custodian.keystore.sealing.record import scheme_of
 from tests.fuzz.target import Target, one_of
 from tests.support.client_world import MANIFEST_TYPE, the_world
@@ -251,7 +258,7 @@ def public_values() -> list[tuple[int, bytes]]:
 
 def admission_review(data: bytes) -> object:
     """Every seat must answer any bytes. If it could not parse them, raise the typed error from its denial."""
-    for seat in Seat:
+    for seat in Webhook:
         given = admission.ask(seat, data)
         assert given.document["response"]["allowed"] is (given.outcome in ("allowed", "patched"))
         if given.error is not None:
@@ -272,7 +279,7 @@ def shares() -> list[bytes]:
 
 
 def telemetry() -> list[tuple[int, bytes]]:
-    record = Record(1_800_000_000, "lease-renewed", {"seconds": 3600, "by": "a quorum"})
+    record = TelemetryEvent(1_800_000_000, "lease-renewed", {"seconds": 3600, "by": "a quorum"})
     return [*((0, each) for each in of_signed("telemetry", "batch", "payload")), (1, record.to_bytes())]
 
 
@@ -287,7 +294,7 @@ def backup_bodies() -> list[bytes]:
 
 
 def second_testimony(data: bytes) -> object:
-    return Testimony.parse(data, TESTIMONY_TYPE_2)
+    return RecoveryStatement.parse(data, TESTIMONY_TYPE_2)
 
 
 def drill_reports() -> list[bytes]:
@@ -302,7 +309,7 @@ DOCUMENTS: Sequence[Target] = (
     one_of("ledger-checkpoint",
            [lambda data: open_checkpoint(data, log_keys()), checkpoint_text, parse_note, parse_signature_lines],
            checkpoint_texts),
-    Target("ledger-leaf", parse_leaf, leaves),
+    Target("ledger-leaf", parse_ledger_entry, leaves),
     Target("policy", policies, policy_texts, 4096),
     one_of("ledger-tile", [tile_file, entry_bundle, text(parse_path)], tile_files),
     Target("ledger-tlog-proof", TlogProof.parse, lambda: of_ledger("tlog_proof")),
@@ -313,7 +320,7 @@ DOCUMENTS: Sequence[Target] = (
     one_of("statements", [JobOpening.parse, ResultStatement.parse],
            lambda: [(0, each) for each in of_signed("manifest", "open_opening", "payload")]
            + [(1, each) for each in of_signed("manifest", "open_result", "payload")]),
-    one_of("release", [Leaf.parse, Window.parse],
+    one_of("release", [ReleaseEntry.parse, WindowStatement.parse],
            lambda: [(0, each) for each in of_signed("release", "leaf", "leaf")]
            + [(1, each) for each in of_signed("release", "window", "payload")]),
     Target("key-request", KeyRequest.parse, lambda: of_signed("key-request", "parse", "payload")),
@@ -333,11 +340,11 @@ DOCUMENTS: Sequence[Target] = (
     one_of("admission", [admission_review, lambda data: read_manifests(data, "fuzz")], admission_reviews),
     Target("contributions", contributions, lambda: [encode_contributions({0: _KEY, 3: _KEY, 7: _KEY})], 256),
     Target("share", lambda data: decode_share(data, (0, 3)), shares, 256),
-    one_of("telemetry", [Batch.parse, Record.parse], telemetry),
+    one_of("telemetry", [Batch.parse, TelemetryEvent.parse], telemetry),
     Target("drill-report", DrillReport.parse, drill_reports, 1 << 14),
-    one_of("backup", [BackupOpening.parse, BackupStatement.parse, Testimony.parse, second_testimony], backups),
-    Target("backup-leaves", unpack_leaves, lambda: [b"\0\0\0\1a\0\0\0\2bc"]),
+    one_of("backup", [BackupOpening.parse, BackupStatement.parse, RecoveryStatement.parse, second_testimony], backups),
+    Target("backup-leaves", unpack_entries, lambda: [b"\0\0\0\1a\0\0\0\2bc"]),
     Target("backup-body", lambda data: list(read_records(io.BytesIO(data))), backup_bodies, examples=100),
-    Target("testimony", Testimony.parse, lambda: [TESTIMONY.payload()], examples=100),
+    Target("testimony", RecoveryStatement.parse, lambda: [TESTIMONY.payload()], examples=100),
 )  # fmt: skip
 """Targets for all input that can come from a coordinator, a peer, an owner or a file on disk."""

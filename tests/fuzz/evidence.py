@@ -23,7 +23,7 @@ from keyquorum_core.attestation.nvidia.report import parse_report as parse_gpu_r
 from keyquorum_core.attestation.nvidia.report import read_report as read_gpu_report
 from keyquorum_core.attestation.nvidia.sdk import read_list, write_list
 from keyquorum_core.attestation.reference import ReferenceValues
-from keyquorum_core.attestation.services import Service, check_tokens
+from keyquorum_core.attestation.services import AttestationService, check_tokens
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.sev_snp.report import parse_report, read_report
 from keyquorum_core.attestation.sev_snp.verify import verify as verify_snp
@@ -183,7 +183,7 @@ def google_ak(data: bytes) -> object:
 def service_token(data: bytes) -> object:
     reports = {"sev-snp": (clouds.BINDING.report_data.hex(), vendor.MEASUREMENT.hex())}
     shown = json.dumps([data.decode("latin-1")]).encode()
-    return check_tokens([Service.parse(clouds.service_json())], shown, reports, clouds.NOW)
+    return check_tokens([AttestationService.parse(clouds.service_json())], shown, reports, clouds.NOW)
 
 
 def is_certificate(name: str) -> bool:
@@ -279,7 +279,7 @@ EVIDENCE: Sequence[Target] = (
            lambda: [b'{"event":"a","payload":"YQ==","version":2}', b"INIT sha384/00\na b c",
                     b'[{"imr":3,"event_type":1,"digest":"","event":"a","event_payload":"61"}]', tdx_logs()[0][65:]]),
     Target("service-token", service_token, lambda: [clouds.token(alg=each).encode() for each in ("RS256", "ES256")]),
-    Target("service-table", member(Service.parse), lambda: [json.dumps(clouds.service_json()).encode()]),
+    Target("service-table", member(AttestationService.parse), lambda: [json.dumps(clouds.service_json()).encode()]),
     Target("evidence-document", EvidenceDocument.parse,
            lambda: [vendor.evidence_document({"ch-1": (1, bytes(32)), "de-1": (2, bytes([7]) * 32)})], 1 << 15),
     Target("evidence-identities", identities_in,

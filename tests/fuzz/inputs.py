@@ -8,7 +8,7 @@ from pathlib import Path
 
 from keyquorum.cluster.files.documents import load_document
 from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import Request
+from keyquorum.prepare.reading.table import ColumnRequest
 from tests.fuzz.target import Target
 
 TYPES = {"a": "int64", "b": "string", "c": "float64", "d": "timestamp"}
@@ -19,7 +19,7 @@ CSV = 'title\na;b;c;d\n1; "ü""x";1.234,5;31.01.2026 10:00\n;;;\n'
 def table(suffix, data):
     with tempfile.TemporaryDirectory() as folder:
         (path := Path(folder, f"in.{suffix}")).write_bytes(data)
-        return list(Input([path], Request(frozenset(TYPES), tuple(TYPES), TYPES)).batches())
+        return list(Input([path], ColumnRequest(frozenset(TYPES), tuple(TYPES), TYPES)).batches())
 
 
 @cache

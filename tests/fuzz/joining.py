@@ -2,9 +2,9 @@
 
 from keyquorum.admin.inbox.declaration import read_declaration
 from keyquorum_core.joining.documents import Document
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.words import parse_words
+from keyquorum_core.joining.words import parse_phrase
 from keyquorum_custodian.trust.added_owners import read_added
 from keyquorum_runtime.joining.roster_reports import RosterReport
 from tests.fuzz.target import Target
@@ -29,8 +29,8 @@ def _seeds(*names):
 
 
 JOINING = (
-    Target("link", lambda data: Link.parse(data.decode("latin-1")), lambda: [load("joining")["link"].encode()]),
-    Target("words", lambda data: parse_words(data.decode("latin-1"), "someone"), lambda: [_WORDS]),
+    Target("link", lambda data: BoardLink.parse(data.decode("latin-1")), lambda: [load("joining")["link"].encode()]),
+    Target("words", lambda data: parse_phrase(data.decode("latin-1"), "someone"), lambda: [_WORDS]),
     Target("join-request", JoinRequest.parse, _seeds("request")),
     Target("board-document", Document.peek, _seeds("members", "refusal")),
     Target("roster-report", RosterReport.parse, lambda: [RosterReport(bytes(16), "ch-1", "ab" * 32, 3, b"s").encode()]),

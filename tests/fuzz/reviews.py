@@ -4,7 +4,7 @@ import io
 from functools import partial
 
 from keyquorum_core.datasets.request import GrantRequest, Mailbox, Terms
-from keyquorum_core.datasets.review import Decision, HeldEnd, read_start
+from keyquorum_core.datasets.review import HeldEnd, ReviewDecision, read_start
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 
@@ -14,7 +14,7 @@ PARSERS = {
     "terms": Terms.parse,
     "lock": lambda data: read_start(io.BytesIO(data)),
     "end": HeldEnd.parse,
-    "decision": Decision.peek,
+    "decision": ReviewDecision.peek,
 }
 
 

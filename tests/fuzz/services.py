@@ -8,7 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from keyquorum.calls import serving
-from keyquorum.calls.frames import Conversation, JobState
+from keyquorum.calls.frames import FrameExchange, JobProcessState
 from keyquorum.calls.snapshots import SampleWarning
 from keyquorum.calls.values import read_error, read_value
 from keyquorum.calls.versions import note_differences
@@ -52,12 +52,12 @@ def _hello(data):
 def _answers(data):
     """What a job's program sends. Pickles can name any size, so only their frames are read."""
     pieces = iter([data])
-    job = JobState(SampleWarning(), allow_pickle=False, show_output=False)
+    job = JobProcessState(SampleWarning(), allow_pickle=False, show_output=False)
 
     async def receive():
         return next(pieces, b"")
 
-    return asyncio.run(Conversation(SimpleNamespace(receive=receive), job)._next_answer())
+    return asyncio.run(FrameExchange(SimpleNamespace(receive=receive), job)._next_answer())
 
 
 def _returned(read, data):
@@ -84,7 +84,7 @@ SERVICES = (
     Target("service-public-file", PublicFile.parse, lambda: [_public_file()]),
     Target("channel-proof", outcome_from_bytes, lambda: [Outcome(leaf=b"{}", evidence=b"{}").SerializeToString()]),
     Target("channel-hello", _hello, lambda: [b"".join(Hello(bytes(32), KEYS["worker"].public).message)]),
-    Target("channel-answers", _answers, lambda: [serving.HEADER.pack(serving.Kind.VALUE, 1, 2, 0) + b"N."]),
+    Target("channel-answers", _answers, lambda: [serving.HEADER.pack(serving.FrameKind.VALUE, 1, 2, 0) + b"N."]),
     Target("call-versions", lambda data: note_differences(ValueError(), data), lambda: [b'{"numpy": "1.0"}']),
     Target("service-toml", _service, lambda: [SERVICE]),
     Target("agent-toml", lambda data: parse_settings(data, Path("/")), lambda: [AGENT]),

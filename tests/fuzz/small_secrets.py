@@ -7,15 +7,15 @@ from pathlib import Path
 
 from keyquorum.cluster.files.keeper import wire
 from keyquorum.data.age import bech32
-from keyquorum.data.age.plugin import Conversation, identity_of, unwrap
+from keyquorum.data.age.plugin import AgeConversation, identity_of, unwrap
 from keyquorum.data.age.recipient import FILE_TYPE, RecipientFile
 from keyquorum.data.age.stanza import Stanza
-from keyquorum.data.small.stock import Stock
-from keyquorum_core.datasets.header import Description, Sealed
+from keyquorum.data.small.stock import SlotReserve
+from keyquorum_core.datasets.header import DataSetDescription, SealedBodyKey
 from keyquorum_core.release.ciphertext import Header
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.slots import decode_columns
-from keyquorum_core.release.stock_copy import StockCopy
+from keyquorum_core.release.stock_copy import ReserveCopy
 from scripts.vectors.owners.make_small_vectors import ALICE, REQUEST, ciphertexts
 from tests.fuzz.target import Target
 
@@ -23,13 +23,14 @@ from tests.fuzz.target import Target
 @cache
 def stanza():
     return Stanza(
-        Description("demo", "alice", ALICE.public, "age", "research"), Sealed("demo", 1, 2, bytes(48), bytes(80))
+        DataSetDescription("demo", "alice", ALICE.public, "age", "research"),
+        SealedBodyKey("demo", 1, 2, bytes(48), bytes(80)),
     )
 
 
 def from_age(*stanzas):
     """What age sends to decrypt a file with these stanzas."""
-    age = Conversation(io.BytesIO(), sent := io.BytesIO())
+    age = AgeConversation(io.BytesIO(), sent := io.BytesIO())
     age.send("add-identity", identity_of("profile"))
     for each in stanzas:
         age.send("recipient-stanza", 0, *each.arguments, body=each.body)
@@ -43,7 +44,7 @@ def _stock(data):
         Path(folder, "slots").mkdir()
         Path(folder, "slots", REQUEST.scope.digest.hex()[:32]).write_bytes(data)
         Path(folder, "slots.sqlite").write_bytes(data)
-        stock = Stock(Path(folder), REQUEST.scope, 1, bytes(32))
+        stock = SlotReserve(Path(folder), REQUEST.scope, 1, bytes(32))
         stock.adopt_from_release_4()
         stock.take(3)
 
@@ -53,7 +54,7 @@ SMALL_SECRETS = (
     Target("small-ciphertext", Header.parse, lambda: [bytes.fromhex(each["ciphertext"]) for each in ciphertexts()]),
     Target("slot-request", lambda data: KeyRequest.parse(data).slot_ids(), lambda: [REQUEST.payload()]),
     Target("slot-share", lambda data: decode_columns(data, (0, 2), 2), lambda: [bytes(128)]),
-    Target("stock-copy", StockCopy.parse, lambda: [StockCopy("0" * 64, bytes(40)).payload()]),
+    Target("stock-copy", ReserveCopy.parse, lambda: [ReserveCopy("0" * 64, bytes(40)).payload()]),
     Target("slot-stock", _stock, lambda: [bytes(80)], examples=20),
     Target(
         "bech32", lambda data: bech32.decode("a", data.decode("latin-1")), lambda: [bech32.encode("a", b"x").encode()]
@@ -66,7 +67,7 @@ SMALL_SECRETS = (
     Target("age-stanza", lambda data: Stanza.parse(stanza().arguments, data), lambda: [stanza().body]),
     Target(
         "age-messages",
-        lambda data: unwrap(Conversation(io.BytesIO(data), io.BytesIO()), lambda profile, stanza: bytes(16)),
+        lambda data: unwrap(AgeConversation(io.BytesIO(data), io.BytesIO()), lambda profile, stanza: bytes(16)),
         lambda: [from_age(stanza())],
     ),
 )

@@ -14,7 +14,7 @@ from obstore.store import from_url
 
 from keyquorum_coordinator.storage.objects import open_objects, stored
 from keyquorum_coordinator.storage.versions.azure import AzureBucket
-from keyquorum_coordinator.storage.versions.bucket import Version
+from keyquorum_coordinator.storage.versions.bucket import ObjectVersion
 from keyquorum_coordinator.storage.versions.s3 import S3Bucket
 from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
@@ -82,9 +82,9 @@ def test_the_store_accepts_the_signatures_of_requests_for_versions(scheme, monke
     """Azurite has no versioning, but it checks these signatures."""
     url, kind = f"{scheme}://bucket/signed", {"s3": S3Bucket, "az": AzureBucket}[scheme]
     open_objects(url).put("data/a b", b"block")
-    absent = [Version("data/c d", "2026-01-01T00:00:00.0000000Z" if scheme == "az" else "null", False)]
+    absent = [ObjectVersion("data/c d", "2026-01-01T00:00:00.0000000Z" if scheme == "az" else "null", False)]
     kind(from_url(url)).delete(absent)
-    assert list(kind(from_url(url)).listed("data/a ")) == [Version("data/a b", "null", True)]
+    assert list(kind(from_url(url)).listed("data/a ")) == [ObjectVersion("data/a b", "null", True)]
     monkeypatch.setenv({"s3": "AWS_SECRET_ACCESS_KEY", "az": "AZURE_STORAGE_ACCOUNT_KEY"}[scheme], "d3Jvbmdrd3k=")
     with pytest.raises(OSError, match="HTTP status 403"):
         kind(from_url(url)).delete(absent)

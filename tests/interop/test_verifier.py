@@ -123,14 +123,14 @@ def test_a_roster_needs_a_quorum_that_states_its_decision(verifier, tmp_path):
     trust = "--roster", "roster.json", "--operators", "operators.json", "--at", int(c.clock()) + 60
     now = int(c.clock())
     cases = (true[second], now, True), (true[first], now, False), (other[second], now, False)
-    for statement, cosigned_at, is_decided in (*cases, (true[second], now - 2 * 86400, False)):
+    for statement, cosigned_at, is_committed in (*cases, (true[second], now - 2 * 86400, False)):
         signed = c.ledger.cosigned(by=set(c.ids) - {second}, at=now)
         lines = c.ledger.witnesses[second].cosign(signed.checkpoint, cosigned_at)
         (copy / "checkpoint").write_bytes(signed.with_signatures(*lines).encode())
         (copy / "decided" / second).write_bytes(statement)
         done = run(c.folder, "node", verifier / "src" / "command.js", *trust, "ledger", copy, "--json")
         assert done.returncode == 0, done.stderr
-        assert json.loads(done.stdout)["checkpoint"]["decided"] == is_decided
+        assert json.loads(done.stdout)["checkpoint"]["decided"] == is_committed
 
 
 def test_it_notices_a_rollback(audit, tmp_path):

@@ -11,7 +11,7 @@ import pytest
 from keyquorum_core.attestation.inventory import HARDWARE
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.jcs import dumps
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from scripts.vectors.vector_files import b64, identity
 from tests.support.logs.vectors import Ledger
 from tests.support.outside.programs import environment, program
@@ -117,7 +117,7 @@ def test_both_readers_set_the_same_marks(verifier, file):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, cwd=verifier, env=environment(verifier), **pipes) as node:
         for vector in (each for each in document["vectors"] if "leaf" in each):
-            leaf, content = Change.parse(vector["leaf"]), vector["envelope"]
+            leaf, content = ChangeEntry.parse(vector["leaf"]), vector["envelope"]
             kind = leaf.kind if ledger.roster else f"first {leaf.kind}"
             for name, other in altered(content, kind, signers, seen) if vector["expect"] == "ok" else ():
                 trial, entry = copy.copy(ledger), (leaf_for(other, leaf), other)

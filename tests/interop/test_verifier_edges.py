@@ -9,7 +9,7 @@ import pytest
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.encoding.jcs import dumps
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import peek_roster
 from scripts.vectors.vector_files import b64, identity
 from tests.support.logs.vectors import DOCUMENT, NAMED, Ledger
@@ -44,9 +44,9 @@ def agree(verifier, entries):
     """Both readers judge each entry after the first roster. Returns the verdicts."""
     python = []
     for leaf, content in entries:
-        (ledger := Ledger()).enter(Change.parse(FIRST["leaf"]), FIRST["envelope"])
+        (ledger := Ledger()).enter(ChangeEntry.parse(FIRST["leaf"]), FIRST["envelope"])
         try:
-            python.append(ledger.enter(Change.parse(leaf), content)[0] == "ok")
+            python.append(ledger.enter(ChangeEntry.parse(leaf), content)[0] == "ok")
         except KeyquorumError:
             python.append("no leaf")
     first, *rest = ([b64(leaf), b64(content)] for leaf, content in [(FIRST["leaf"], FIRST["envelope"]), *entries])
@@ -55,7 +55,7 @@ def agree(verifier, entries):
 
 
 def entry(content):
-    return leaf_for(content, Change.parse(DATA["leaf"])).to_bytes(), content
+    return leaf_for(content, ChangeEntry.parse(DATA["leaf"])).to_bytes(), content
 
 
 def test_altered_leaves(verifier):

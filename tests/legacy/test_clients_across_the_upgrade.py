@@ -9,7 +9,7 @@ import pytest
 import keyquorum.aio
 from keyquorum.cli import run
 from keyquorum.cli.owners.seal import offline
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import RELEASE
@@ -38,7 +38,7 @@ async def finish_upgrade(scene, client):
     assert (
         run(["roster", "follow", str(scene.committee.folder / "roster.json"), f"--profile={client.profile.path}"]) == 0
     )
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     async with keyquorum.aio.connect(client.profile.path, passphrase=PASSPHRASE) as command:
         status = await command.status()
     assert (status.verified, list(status.not_promised)) == (True, [])
@@ -68,7 +68,7 @@ async def test_a_copied_profile_counts_although_it_skips_a_roster(older, monkeyp
         await client.encrypt("key-1", b"old", tmp_path / "old", **ABOUT)
         await next_roster(older, oldest_release=RELEASE)
         await next_roster(older)
-        await older.run(await older.plan(Kind.ROTATE))
+        await older.run(await older.plan(CeremonyKind.ROTATE))
         (folder / "copy").mkdir()
         shutil.copy(folder / "roster.json", folder / "copy")
         text = connect(older).profile.path.read_text()

@@ -9,8 +9,8 @@ import pytest
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.epochs import Span
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.changes.epochs import EpochRange
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
@@ -19,8 +19,8 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bull
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_custodian.server.calls import description
 from keyquorum_custodian.server.calls.statements import state
-from keyquorum_custodian.transitions.requests import Requests
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.trust.approvals import AdminApprovals
 from tests.support import ceremonies
 from tests.support.ceremonies import Make, Rebuild, certificate_of, refused
 from tests.support.keys.epochs import (
@@ -79,7 +79,7 @@ def test_a_fresh_rotation_mends_a_false_import(witnessed, tmp_path_factory, numb
     vouch(c, keys=["w1"])
     enter_offers(c, *c.ids)
     vouch(c, keys=["w1"])
-    make = Make.rotate(c, "key-1", kind=Kind.GENERATE)
+    make = Make.rotate(c, "key-1", kind=CeremonyKind.GENERATE)
     for name in c.ids:
         ceremonies.approve(c, name, make.envelope)
     c.ledger.enter(make.confirm().certificate)
@@ -135,7 +135,7 @@ def test_a_replaced_custodian_gets_an_older_epoch(five):
         for node in c.nodes.values():
             for each in node.ceremonies.approvals.pending():
                 node.ceremonies.approvals.decide(each.request_id, each.subject, approve=True)
-    rebuild = Rebuild(c, "key-1", 1, "no-1", kind=Kind.REPLACE)
+    rebuild = Rebuild(c, "key-1", 1, "no-1", kind=CeremonyKind.REPLACE)
     c.nodes["no-1"].ceremonies._steps._learn_rosters(rosters)
     for name in c.ids:
         ceremonies.approve(c, name, rebuild.envelope, rebuild.certificate)
@@ -193,7 +193,7 @@ def test_replaced_keys_erase_no_epoch_at_a_restored_custodian(committee, monkeyp
     assert epochs(c) == [(1, "active")]
 
     # It keeps the false import beside the next log.
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    monkeypatch.setattr(AdminRequests, "approved", lambda *_: True)
     real.signer, c.ledger = c.ledger.signer, real
     real.enter(c.roster_envelope)
     continue_log(c, last(real), real.contents)
@@ -217,7 +217,7 @@ def test_a_restored_custodian_keeps_no_import_of_replaced_keys(committee, monkey
 
 
 def test_a_repair_retires_no_epoch_by_a_refused_log(committee, monkeypatch):
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    monkeypatch.setattr(AdminRequests, "approved", lambda *_: True)
     c, before = committee, dict(committee.ledger.contents)
     enter_offers(c, *c.ids)
     lists = false_lists(c, 9, "f" * 64)
@@ -233,14 +233,14 @@ def test_a_repair_retires_no_epoch_by_a_refused_log(committee, monkeypatch):
     assert not vouch(c, ["is-1", "no-1"])
     for row in c.nodes["is-1"].keystore.select("SELECT digest, version, payload FROM rosters"):
         c.nodes["ch-1"].keystore.keep_roster(*row)
-    monkeypatch.setattr(Approvals, "automatic", lambda *_: True)
-    repair = Rebuild(c, "key-1", 1, "ch-1", kind=Kind.REPLACE)
+    monkeypatch.setattr(AdminApprovals, "automatic", lambda *_: True)
+    repair = Rebuild(c, "key-1", 1, "ch-1", kind=CeremonyKind.REPLACE)
     with suppress(UnavailableError):
         repair.restore()
     assert (1, "retired") not in epochs(c)
     continue_log(c, last(c.ledger), c.ledger.contents)
     assert not vouch(c)
-    Rebuild(c, "key-1", 1, "ch-1", kind=Kind.REPLACE).restore()
+    Rebuild(c, "key-1", 1, "ch-1", kind=CeremonyKind.REPLACE).restore()
     assert epochs(c) == [(1, "active")]
 
 
@@ -258,7 +258,7 @@ def test_an_imported_epoch_whose_successor_was_left_out_takes_no_new_work_and_ca
     continue_with(committee, changes)
     assert shown(committee, imported) == "unconfirmed"
 
-    make = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=3, certificate=imported.digest)
+    make = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE, epoch=3, certificate=imported.digest)
     for name in committee.ids:
         ceremonies.approve(committee, name, make.envelope)
     committee.ledger.enter(make.confirm().certificate)
@@ -361,7 +361,7 @@ def test_a_liars_kept_list_does_not_stop_the_replacement_of_a_lost_epoch(tmp_pat
         vouch(three, [CUT_OFF], log=fork)
         three.ledger.enter(true)
         continue_with(three, three.ledger.contents)
-        make = Make.rotate(three, "key-1", kind=Kind.GENERATE)
+        make = Make.rotate(three, "key-1", kind=CeremonyKind.GENERATE)
         for name in three.ids:
             ceremonies.approve(three, name, make.envelope)
         enter(three, make.confirm().certificate)
@@ -384,4 +384,4 @@ def test_a_kept_certificate_hides_no_first_epoch_of_the_log(committee):
     vouch(committee, ["ch-1"], log=fork)
     committee.ledger.enter(in_log.certificate)
     continue_with(committee, committee.ledger.contents)
-    assert committee.nodes["ch-1"].ceremonies._seat.span("key-1") == Span(2, 3)
+    assert committee.nodes["ch-1"].ceremonies._seat.span("key-1") == EpochRange(2, 3)

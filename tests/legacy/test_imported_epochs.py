@@ -20,11 +20,11 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.ceremonies.destroy import Destroying
+from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
 from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_protos.v1.coordinator_pb2 import ListKeysResponse
@@ -74,7 +74,7 @@ def hide_key(scene, key_id):
 async def test_an_epoch_that_was_retired_before_the_upgrade_takes_no_new_data(
     older, monkeypatch, tmp_path, honest_list
 ):
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     never_got(older, "key-1", 2)
     if honest_list == "kept back":
         keep_back_the_list_of(monkeypatch, "is-1")
@@ -150,10 +150,10 @@ async def test_those_that_never_got_a_key_or_epoch_do_not_help_to_hide_it(older,
     await older.generate("hidden")
     await older.generate("short", policy=KeyPolicy(retain_seconds=0))
     for _ in range(2):
-        await older.run(await older.plan(Kind.ROTATE, "short"))
+        await older.run(await older.plan(CeremonyKind.ROTATE, "short"))
     if made == "before the upgrade":
         await next_roster(older, oldest_release=RELEASE)
-    await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+    await older.run(await older.plan(CeremonyKind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
     never_got(older, "hidden", 1)
     deny_the_ledger(older)
     with hide_key(older, "hidden"):
@@ -170,8 +170,8 @@ async def test_those_that_never_got_a_key_or_epoch_do_not_help_to_hide_it(older,
 
 
 async def test_a_custodian_without_an_older_epoch_objects_to_lies_about_it(older, monkeypatch):
-    await older.run(await older.plan(Kind.ROTATE))
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     false = {where: invent(older.committee, *where) for where in [("key-1", 2), ("no-key", 2)]}
     await next_roster(older, oldest_release=RELEASE)
     never_got(older, "key-1", 2)
@@ -198,8 +198,8 @@ async def test_a_destroyed_epoch_does_not_hide_the_later_ones(older):
     """``renew`` spares a destroyed key, so its stolen seeds would stay in use."""
     await next_roster(older, oldest_release=RELEASE)
     await older.generate("short", policy=KeyPolicy(retain_seconds=0))
-    await older.run(await older.plan(Kind.ROTATE, "short"))
-    await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+    await older.run(await older.plan(CeremonyKind.ROTATE, "short"))
+    await older.run(await older.plan(CeremonyKind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
     never_got(older, "short", 2, ["no-1"])
     deny_the_ledger(older)
     withhold_statements(older, "is-1")
@@ -217,10 +217,10 @@ async def test_a_rotation_cannot_go_back_before_the_imported_epoch(tmp_path, mon
     committee = build_committee(tmp_path / "custodians", [(f"{each}-1", "CH") for each in "abcde"], {"at_least": 3})
     async with open_scene(committee, tmp_path / "coordinator") as scene:
         await scene.generate(policy=KeyPolicy(absent_at_most=1))
-        await scene.run(await scene.plan(Kind.ROTATE, policy=KeyPolicy(absent_at_most=1, lease_seconds=1800)))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE, policy=KeyPolicy(absent_at_most=1, lease_seconds=1800)))
         never_got(scene, "key-1", 2, ["b-1", "c-1"])
         await next_roster(scene, oldest_release=RELEASE)
-        back = dataclasses.replace(await scene.plan(Kind.ROTATE, epoch=1), epoch=3)
+        back = dataclasses.replace(await scene.plan(CeremonyKind.ROTATE, epoch=1), epoch=3)
         async with connect(scene) as client:
             imported = await client.key("key-1")
             assert (imported.epoch, imported.state) == (2, "active")
@@ -232,7 +232,7 @@ async def test_a_rotation_cannot_go_back_before_the_imported_epoch(tmp_path, mon
 
 
 async def test_a_fresh_epoch_replaces_an_imported_one_that_no_repair_brings_back(older):
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     await next_roster(older, oldest_release=RELEASE)
     never_got(older, "key-1", 2, older.committee.ids)
     async with connect(older) as client:
@@ -243,23 +243,23 @@ async def test_a_fresh_epoch_replaces_an_imported_one_that_no_repair_brings_back
 
 
 async def test_one_operator_cannot_replace_an_imported_epoch_whose_policy_a_custodian_cannot_see(older):
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     await next_roster(older, oldest_release=RELEASE)
     never_got(older, "key-1", 2)
-    plan = dataclasses.replace(await older.plan(Kind.ROTATE), kind=Kind.GENERATE)
+    plan = dataclasses.replace(await older.plan(CeremonyKind.ROTATE), kind=CeremonyKind.GENERATE)
     seat = older.committee.nodes["ch-1"].ceremonies._seat
     await check_making(seat, plan, ["olga"])
     await fails(Reason.KEY_STATE, check_making(seat, plan, []))
-    await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, kind=Kind.ROTATE), ["olga"]))
+    await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, kind=CeremonyKind.ROTATE), ["olga"]))
     await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, certificate="ab" * 32), ["olga"]))
 
 
 async def test_an_erasure_that_reached_only_one_custodian_before_the_upgrade_does_not_count(older, monkeypatch):
     """``is-1`` and ``no-1`` still have the seeds, and they are a quorum."""
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     erased, liar = older.committee.nodes["ch-1"], "no-1"
     erased.epochs.remove("key-1", 1)
-    Destroying(erased.ceremonies._seat)._erase("key-1", 1, None)
+    DestroyParticipant(erased.ceremonies._seat)._erase("key-1", 1, None)
     await next_roster(older, oldest_release=RELEASE)
     async with connect(older) as client:
         with (

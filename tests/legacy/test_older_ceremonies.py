@@ -11,7 +11,7 @@ import pytest
 
 from keyquorum_core.ceremony import make as ceremony
 from keyquorum_core.ceremony.plan import new_ceremony_id
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_custodian.server.calls.services import CeremoniesService
@@ -178,7 +178,7 @@ def test_a_repair_with_a_certificate_that_this_custodian_does_not_hold(committee
     _, real = certificate_of(committee, "key-1", 1)
     other = replace(real, plan=replace(real.plan, ceremony_id=new_ceremony_id()))
     signers = [node.keystore.identity() for node in committee.nodes.values()]
-    plan = committee.sign_plan(committee.plan(kind=Kind.REPAIR, certificate=other.digest, target=target))
+    plan = committee.sign_plan(committee.plan(kind=CeremonyKind.REPAIR, certificate=other.digest, target=target))
     envelope = sign_many(signers, ceremony.CERTIFICATE_TYPE, other.to_payload())
     assert message in refused(Reason.CEREMONY, committee.open(ME).ceremonies.propose, plan, envelope).message
 
@@ -190,7 +190,7 @@ async def test_a_coordinator_rotates_and_destroys_and_names_a_false_consent(comm
     async def run(ordered, twin=None):
         return await end_of(ceremonies_of(database, DirectFanout(committee, links_with(twin))), ordered.envelope)
 
-    phase = Phase(Kind.DESTROY, Step.PROPOSE)
+    phase = Phase(CeremonyKind.DESTROY, CeremonyStep.PROPOSE)
     with closing(open_database(tmp_path / "coordinator.db")) as database:
         assert (await run(Make.rotate(committee, "key-1"))).step == "done"
         for behaviour in (Behaviour.EQUIVOCATING, Behaviour.REPLAYING, Behaviour.WRONG_EPOCH):

@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum.admin.status.erasures import erasure_findings
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
@@ -70,7 +70,7 @@ def test_the_schedule_erases_an_older_epoch_that_no_one_needs(tmp_path):
 
 
 async def test_the_coordinator_leaves_such_an_epoch_to_the_operators(scene, monkeypatch):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     server = scene.running.server
     tending, roster = server.tending, server.fanout.roster
     retired = replace(await server.ceremonies.key("key-1", 1), retired_at=1)

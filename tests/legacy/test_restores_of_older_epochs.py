@@ -8,7 +8,7 @@ import pytest
 
 from keyquorum_core.backup import testimony
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -43,7 +43,7 @@ def test_a_retirement_in_the_future_keeps_no_epoch_open_for_new_jobs(tmp_path, s
     with open_older_committee(tmp_path, size) as (committee, clock):
         return_among_liars(committee, ME, no_1=every_epoch("retired", clock.now + 9999 * transitions.DAY))
         if size == 3:
-            rotate(committee, kind=Kind.GENERATE)
+            rotate(committee, kind=CeremonyKind.GENERATE)
         else:
             rotate(committee, present=committee.ids[1:])
         pass_time(committee, 3600)
@@ -75,7 +75,7 @@ def test_a_liar_has_no_epoch_erased_before_its_retention_is_over(tmp_path, ledge
         clock.now += 31 * transitions.DAY
         if ledger:
             transitions.vouch(committee)
-        rotate(committee, kind=Kind.GENERATE)
+        rotate(committee, kind=CeremonyKind.GENERATE)
         for name in (ME, "is-1"):
             assert lost not in str(refused(Reason.STATE, erasure().propose_one, name))
         clock.now += 31 * transitions.DAY
@@ -140,7 +140,7 @@ def test_a_late_testimony_that_does_not_count_still_retires_an_epoch(custodians)
     late, (nonce, _) = c.nodes[c.ids[1]].restoration, node.restoration.challenge()
     known, now = late.known(ME), int(c.clock.now)
     epochs = {where: replace(each, state="retired", retired_at=now) for where, each in known.epochs.items()}
-    said = testimony.Testimony(c.ids[1], ME, nonce.hex(), now, True, replace(known, epochs=epochs))
+    said = testimony.RecoveryStatement(c.ids[1], ME, nonce.hex(), now, True, replace(known, epochs=epochs))
     refused(Reason.RESTORED, node.restoration.vouch, nonce, [testimony.sign_testimony(said, late._identity)])
     assert node.keystore.epoch("key-1", 1).state == "retired"
 

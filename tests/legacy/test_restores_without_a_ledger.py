@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
@@ -112,7 +112,7 @@ async def test_the_coordinator_has_a_withheld_epoch_destroyed_again(tmp_path: Pa
     committee = build_committee(tmp_path / "custodians")
     async with open_scene(committee, tmp_path / "coordinator") as scene:
         await scene.generate()
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         backup = back_up(committee, ME)
         assert (await _destroy(scene, 1))[-1].note.endswith("3 receipts; backups still contain them: ch-1 (1)")
 

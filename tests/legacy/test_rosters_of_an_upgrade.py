@@ -8,7 +8,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.requests import AdminRequests
 from tests.support import ceremonies
 from tests.support.custodian import build_committee
 from tests.support.legacy.committees import older_five, open_older_committee
@@ -111,7 +111,7 @@ def test_a_custodian_offers_its_old_revocations_again_if_a_new_log_has_made_them
 
 
 def test_an_upgraded_custodian_keeps_a_reported_revocation_after_two_continuations_and_new_keys(tmp_path, monkeypatch):
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    monkeypatch.setattr(AdminRequests, "approved", lambda *_: True)
     with open_older_committee(tmp_path, 3) as (c, _):
         next_roster(c, oldest_release=RELEASE)
         assert is_in_force(c, content := revoke(c))

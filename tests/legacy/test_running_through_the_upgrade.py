@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from sqlalchemy import update
 
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE, sign_roster
@@ -36,7 +36,7 @@ async def test_a_kept_key_ends_with_the_destruction_of_a_later_imported_epoch(ol
     def refuse_look_ups(_progress):
         older.wire.drop("Keys/Get", error=RefusedError(Reason.STATE, "busy"))
 
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     await next_roster(older, oldest_release=RELEASE)
     async with connect(older) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
@@ -73,7 +73,7 @@ async def test_an_erasure_from_before_the_upgrade_cannot_be_denied(older, tmp_pa
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("envelope", ["stranger", "padded"])
 async def test_a_spoiled_envelope_in_the_ledger_hides_no_roster(older, monkeypatch, envelope):
-    backup, honest = older.backup(), Changes.append
+    backup, honest = older.backup(), ChangeRecorder.append
 
     async def append(self, content, *given, **named):
         if b"keyquorum.roster.v3" in content:
@@ -87,7 +87,7 @@ async def test_a_spoiled_envelope_in_the_ledger_hides_no_roster(older, monkeypat
 
     spoiled = {}
     with monkeypatch.context() as patch:
-        patch.setattr(Changes, "append", append)
+        patch.setattr(ChangeRecorder, "append", append)
         await next_roster(older, oldest_release=RELEASE)
     assert older.committee.nodes["ch-1"].changes.content(older.committee.roster.digest) == spoiled[0]
     await rotate(older)

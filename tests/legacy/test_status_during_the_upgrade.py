@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.admin.status import cluster
-from keyquorum_coordinator.ceremonies.driver import Driver
-from keyquorum_coordinator.ledger.changes import Changes as CoordinatorChanges
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.ledger.changes import ChangeRecorder as CoordinatorChanges
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
@@ -115,16 +115,16 @@ async def hide_a_rotation(scene, monkeypatch):
         del listed.epochs[1:]
         listed.epochs[0].retired_at = 0
 
-    ask = Driver.ask
+    ask = CeremonyDriver.ask
 
     async def cut_off(self, step, *arguments, **options):
-        if step is Step.ACTIVATE:
+        if step is CeremonyStep.ACTIVATE:
             await scene.down("is-1")
         return await ask(self, step, *arguments, **options)
 
     async with connect(scene) as client:
         with monkeypatch.context() as patch:
-            patch.setattr(Driver, "ask", cut_off)
+            patch.setattr(CeremonyDriver, "ask", cut_off)
             await client.key_rotate("key-1")
     for liar in ("no-1", "jp-1"):
         rewrite_epoch_list(scene, liar, deny_rotation)
@@ -194,7 +194,7 @@ async def test_the_status_names_what_an_older_roster_does_not_promise(older):
 
 
 async def test_nothing_new_goes_under_an_epoch_that_was_retired_before_the_upgrade(older, monkeypatch, tmp_path):
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     await next_roster(older, oldest_release=RELEASE)
     await refuses_new_work_under_epoch_1(older, monkeypatch, tmp_path)
 
@@ -229,8 +229,8 @@ async def test_the_status_lists_a_key_that_was_not_imported_until_it_is_rotated(
 async def test_an_epoch_from_before_the_upgrade_is_destroyed_only_if_no_custodian_holds_it(older):
     """``rekey`` skips a destroyed epoch, although a stolen folder has its seeds."""
     await older.generate("short", policy=KeyPolicy(retain_seconds=0))
-    await older.run(await older.plan(Kind.ROTATE, "short"))
-    await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+    await older.run(await older.plan(CeremonyKind.ROTATE, "short"))
+    await older.run(await older.plan(CeremonyKind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
     await next_roster(older, oldest_release=RELEASE)
 
     def call_destroyed(*keys):

@@ -9,9 +9,9 @@ import pytest
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.owners import ListedService, ServiceValue
-from keyquorum_core.changes.real_epochs import ClaimedEpoch
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.roster import RELEASE, sign_roster
@@ -38,7 +38,7 @@ async def require_all_three(scene):
 
 async def test_a_running_job_renews_no_lease_under_an_invented_epoch_after_the_upgrade(older):
     committee = older.committee
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     true, false = (
         (await older.running.server.ceremonies.key("key-1", 2)).certificate,
         real.invent(committee, "key-1", 2),
@@ -60,7 +60,7 @@ async def test_a_running_job_renews_no_lease_under_an_invented_epoch_after_the_u
 async def test_an_earlier_quorum_cannot_choose_a_running_agents_lease(older, tmp_path, monkeypatch, sent):
     committee, alice, week = older.committee, older.committee.owner.identity, KeyPolicy(lease_seconds=604800)
     monkeypatch.setattr(real, "Service", partial(real.Service, lease_seconds=week.lease_seconds))
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     true = (await older.running.server.ceremonies.key("key-1", 2)).certificate
     certificate = real.invent(committee, "key-1", 2) if sent == "invented" else true
     liars = real.EarlierQuorum(committee, certificate, committee.roster, alice)
@@ -90,10 +90,10 @@ async def test_an_earlier_quorum_cannot_choose_a_running_agents_lease(older, tmp
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", [{"rule": {"at_least": 3}}, {"add": ("ch-2", "CH"), "rule": {"at_least": 3}}])
 async def test_an_honest_job_on_a_retired_epoch_outlasts_an_upgrade_to_a_new_committee(older, change):
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     true = (await older.running.server.ceremonies.key("key-1", 2)).certificate
     rules = rules_of(pb.Job(certificate=true), peek_certificate(true).plan, older.committee.roster)
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     await next_roster(older, oldest_release=RELEASE, **change)
     link = real.WorkerLink(older)
     await confirm(link, rules, older.committee.roster, patience=3)
@@ -102,13 +102,13 @@ async def test_an_honest_job_on_a_retired_epoch_outlasts_an_upgrade_to_a_new_com
 
 async def test_an_earlier_quorum_cannot_invent_an_epoch_from_before_the_upgrade(older, monkeypatch):
     committee = older.committee
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     await older.generate("never-rotated")
     places = [("key-1", 2), ("key-1", 3), ("never-rotated", 2), ("no-key", 2)]
     invented = [real.invent(committee, *place) for place in places]
     rosters = [committee.roster]
     await next_roster(older, oldest_release=RELEASE)
-    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(CeremonyKind.ROTATE))
     invented.append(real.invent(committee, "next-key", 2))
     rosters.append(committee.roster)
     await next_roster(older, rule={"at_least": 3})
@@ -147,7 +147,7 @@ async def test_an_earlier_quorum_cannot_invent_an_epoch_from_before_the_upgrade(
 )
 def test_a_liar_and_a_new_custodian_confirm_no_epoch_from_before_the_upgrade(said, real):
     then, present = (Quorum({"at_least": 2}, [Custodian(name, "CH") for name in names]) for names in ("abc", "abd"))
-    epoch = ClaimedEpoch("key-1", 1, "a" * 64)
+    epoch = UnverifiedEpoch("key-1", 1, "a" * 64)
     texts = {"same": epoch.held, "none": "", "other": "1/" + "b" * 64}
     stated = {name: SimpleNamespace(decided=(), keys={epoch.name: texts[each]}) for name, each in said.items()}
     assert _is_real(epoch, then, SimpleNamespace(under_any_roster=stated), present, may_be_older=True) is real

@@ -11,7 +11,7 @@ from itertools import product
 
 import z3
 
-from keyquorum_core.deciding import is_deciding
+from keyquorum_core.deciding import is_commit_quorum
 from tests.proof import model
 from tests.support.samples.quorums import qualifies, subsets
 
@@ -57,8 +57,8 @@ def minimal(sets):
 
 
 def commit_quorums_of(quorum):
-    """The minimal sets that the product's ``is_deciding`` accepts. Their supersets can only overlap more."""
-    return minimal([members for members in map(frozenset, subsets(quorum.ids)) if is_deciding(quorum, members)])
+    """The minimal sets that the product's ``is_commit_quorum`` accepts. Their supersets can only overlap more."""
+    return minimal([members for members in map(frozenset, subsets(quorum.ids)) if is_commit_quorum(quorum, members)])
 
 
 def attackers_of(quorum):

@@ -5,7 +5,7 @@ import json
 import pytest
 from hypothesis import given, seed, settings
 
-from keyquorum_core.deciding import is_deciding
+from keyquorum_core.deciding import is_commit_quorum
 from keyquorum_core.quorum import Custodian, Quorum
 from tests.proof.interpretation import AXIOMS, attackers_of, commit_quorums_of, minimal, world_of
 from tests.proof.shipped_rules import named_thresholds, written_rules
@@ -52,7 +52,7 @@ def test_each_named_threshold_satisfies_the_axioms(needed, count):
     ids = quorum.ids
     ends = [frozenset(end) for size in range(count + 1) for end in (ids[:size], ids[size:])]
     attackers = [ids[first : first + needed - 1] for first in range(count)]
-    assert_axioms(quorum, minimal([end for end in ends if is_deciding(quorum, end)]), attackers)
+    assert_axioms(quorum, minimal([end for end in ends if is_commit_quorum(quorum, end)]), attackers)
 
 
 def test_the_rule_with_too_many_cosigners_satisfies_the_axioms():

@@ -10,7 +10,7 @@ from collections import defaultdict
 from itertools import chain, combinations
 
 from keyquorum_core.ledger.cosignatures import Cosigner
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.reader import EntryReader
 from keyquorum_custodian.ledger.store import LedgerStore
 from tests.proof.steps import may_accept, may_cosign, may_decide
 from tests.simulation.kernel import current_process
@@ -69,10 +69,10 @@ class Decisions:
             if self.has_all_custodians:
                 self._note("decide", (size, tuple(self._rules)))
 
-        _precede(Reader, "__init__", opens)
+        _precede(EntryReader, "__init__", opens)
         _precede(LedgerStore, "accept", accepts)
         _precede(Cosigner, "cosign", cosigns)
-        _precede(Reader, "_store_decided", decides)
+        _precede(EntryReader, "_store_committed", decides)
 
     def _note(self, step, argument):
         self._unchecked.append((current_process().machine.name, step, argument))

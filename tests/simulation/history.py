@@ -242,7 +242,7 @@ class History:
             if process not in self.expecting_errors and (line := _INTERNAL_ERROR.search(process.output.getvalue())):
                 raise ViolationError(Invariant.NO_SURPRISE, f"{process.machine.name} has logged {line[0]}")
 
-    def check_opening(self, outcome, person, thing, is_allowed, is_stored=YES):
+    def check_key_commitment(self, outcome, person, thing, is_allowed, is_stored=YES):
         """Judges an attempt to get the content of ``thing``."""
         if self._turn.rival.may_permit:
             is_allowed = max(is_allowed, MAYBE)

@@ -141,7 +141,7 @@ def decrypt(history, person, secret):
             return cipher.decrypt(secret.ciphertext)
 
     is_allowed = min(history.model.acts_for(person, secret.owner), history.model.is_usable(secret))
-    history.check_opening(history.call(person, work, team=secret.owner), person, secret, is_allowed)
+    history.check_key_commitment(history.call(person, work, team=secret.owner), person, secret, is_allowed)
 
 
 # -- data sets and grants
@@ -185,7 +185,7 @@ def pull(history, person, data):
     team, has_right = _right_to(history.model, person, data)
     is_allowed = min(has_right, history.model.is_usable(data))
     is_stored = data.exists
-    history.check_opening(history.call(person, work, team=team), person, data, is_allowed, is_stored)
+    history.check_key_commitment(history.call(person, work, team=team), person, data, is_allowed, is_stored)
 
 
 @step("always")
@@ -194,7 +194,7 @@ def open_copy(history, person, data):
     team, has_right = _right_to(history.model, person, data)
     is_allowed = min(has_right, history.model.is_usable(data, {data.first_epoch}))
     outcome = history.call(person, lambda client: _read(client, Path(f"{data.name}.kqs")), team=team)
-    history.check_opening(outcome, person, data, is_allowed, YES if team == data.owner else MAYBE)
+    history.check_key_commitment(outcome, person, data, is_allowed, YES if team == data.owner else MAYBE)
 
 
 @step("keys", 3)
@@ -255,7 +255,7 @@ def compute(history, person, data):
     is_allowed = min(has_right, model.is_usable(data))
     is_stored = data.exists
     outcome = history.call(person, lambda client: _echo(client, client.submit(folder, key=data.key).id), team=team)
-    history.check_opening(outcome, person, data, is_allowed, is_stored)
+    history.check_key_commitment(outcome, person, data, is_allowed, is_stored)
 
 
 @step("always", 0.7)
@@ -386,7 +386,7 @@ def lease(history, service):
     has_owner = MAYBE if service.owner in model.transfers else model.stands(service.owner)
     is_allowed = min(-service.is_revoked, has_owner, model.is_usable(service))
     outcome = history.run(history.cluster.process(WORKER), agent)
-    history.check_opening(outcome, service.owner, service, is_allowed, service.exists)
+    history.check_key_commitment(outcome, service.owner, service, is_allowed, service.exists)
 
 
 @step("services")
@@ -439,7 +439,7 @@ def result(history, job):
         outcome = history.call(job.owner, lambda client: _echo(client, job.id))
         job.has_result = True
         is_allowed = min(model.stands(job.owner), model.is_usable(job), job.exists)
-        history.check_opening(outcome, job.owner, job, max(is_allowed, MAYBE))  # the owner keeps the job's key
+        history.check_key_commitment(outcome, job.owner, job, max(is_allowed, MAYBE))  # the owner keeps the job's key
 
 
 @step("jobs", 2)

@@ -34,7 +34,7 @@ from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.attempt import execution
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.environment import provider
-from keyquorum_gpu_worker.environment.checks import Check
+from keyquorum_gpu_worker.environment.checks import ProbeOutcome
 from keyquorum_gpu_worker.jail import fuse, spare
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_runtime.joining import board
@@ -144,9 +144,9 @@ def install():
         (process, "harden", _nothing),
         (session, "_TEAM_SECONDS", 5),  # a transfer's waiting period is short too
         (board.BoardClient, "_certificate", _board_certificate),
-        (provider, "check_jail", lambda _: (_LAYERS, [Check("data", True, "simulated")])),
+        (provider, "check_sandbox", lambda _: (_LAYERS, [ProbeOutcome("data", True, "simulated")])),
         (provider, "check_installers", lambda _, checks: checks),
-        (provider, "check_network", lambda *_: Check("nodes", False, "not simulated")),
+        (provider, "check_network", lambda *_: ProbeOutcome("nodes", False, "not simulated")),
         (fuse, "works", _nothing),
         (spare, "prepare", _nothing),
         (spare, "prepare_copy", _nothing),

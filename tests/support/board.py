@@ -19,11 +19,11 @@ from keyquorum.admin.inbox.planning import plan
 from keyquorum_coordinator.board.service import listening
 from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.config import load_config as custodian_config
 from keyquorum_custodian.node import open_node
-from keyquorum_custodian.trust.delivery import Delivery
+from keyquorum_custodian.trust.delivery import DocumentDelivery
 from keyquorum_runtime.joining.board import by_digest
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support.vendor import known_rsa_keys
@@ -165,8 +165,8 @@ class Scene:
             entered = self.enter()
             with node.keystore.transaction():
                 for index, content in list(enumerate(entered))[read:]:
-                    node.changes.apply(index, leaf_of(content, int(time.time())), content)
-            node.changes.decided_size = len(entered) if decided is None else decided
+                    node.changes.apply(index, ledger_entry_of(content, int(time.time())), content)
+            node.changes.committed_size = len(entered) if decided is None else decided
             for listener in node.changes.listeners:
                 listener()
             yield node
@@ -175,7 +175,7 @@ class Scene:
 
     def deliver(self, name, *, enter=True):
         """One round of a running custodian. With ``enter``, the coordinator first enters the signed changes."""
-        delivery = Delivery(custodian_config(self.root / name))
+        delivery = DocumentDelivery(custodian_config(self.root / name))
         delivery.member.look()
         delivery.install()
         entered = self.enter_signed() if enter else self.enter()

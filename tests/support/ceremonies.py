@@ -15,11 +15,11 @@ from keyquorum_core.ceremony import make as ceremony
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.parts import SealedPart, co_holders
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, OrderedBy, unsigned_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import merge, peek_payload, sign_many
 from keyquorum_core.derivation import root
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_custodian.ceremonies.make import Shared
+from keyquorum_custodian.ceremonies.make import ShareStepAnswer
 
 if TYPE_CHECKING:
     from tests.support.custodian import Committee
@@ -48,7 +48,7 @@ def order(committee: Committee, plan: CeremonyPlan) -> bytes:
     return sign_many([each.identity for each in committee.operators], PLAN_TYPE, plan.to_payload())
 
 
-def addressed(shared: Iterable[Shared], to: str) -> list[SealedPart]:
+def addressed(shared: Iterable[ShareStepAnswer], to: str) -> list[SealedPart]:
     """The sealed parts that go to one custodian."""
     return [part for each in shared for part in each.parts if part.to == to]
 
@@ -83,7 +83,7 @@ class Make:
         self.id = self.plan.ceremony_id
         self.present = tuple(committee.open_all() if present is None else present)
         self.keys: dict[str, bytes] = {}
-        self.shared: dict[str, Shared] = {}
+        self.shared: dict[str, ShareStepAnswer] = {}
         self.commitments: dict[str, bytes] = {}
         self.signed: dict[str, bytes] = {}
         self.certificate = b""
@@ -98,7 +98,7 @@ class Make:
         members: dict[str, Any] = {
             "epoch": newest + 1,
             "suite": before.plan.suite,
-            "kind": Kind.ROTATE,
+            "kind": CeremonyKind.ROTATE,
             "certificate": before.digest,
             "policy": before.plan.policy,
         }
@@ -122,7 +122,7 @@ class Make:
                 self.share_one(name)
         return self
 
-    def share_one(self, name: str) -> Shared:
+    def share_one(self, name: str) -> ShareStepAnswer:
         keys = [self.keys[each] for each in self.present]
         self.shared[name] = self.committee.open(name).ceremonies.share(self.id, keys)
         return self.shared[name]
@@ -206,7 +206,7 @@ class Rebuild:
         self.committee = committee
         self.certificate, found = certificate_of(committee, key_id, epoch)
         members = {
-            "kind": Kind.REPAIR,
+            "kind": CeremonyKind.REPAIR,
             "certificate": found.digest,
             "target": target,
             "policy": found.plan.policy,
@@ -216,7 +216,7 @@ class Rebuild:
         self.envelope = order(committee, self.plan)
         self.id = self.plan.ceremony_id
         self.target = target
-        self.givers = tuple(
+        self.previous_owners = tuple(
             name
             for name in co_holders(found.plan.quorum, target)
             if name in committee.nodes and committee.nodes[name].keystore.epoch(key_id, epoch) is not None
@@ -226,7 +226,7 @@ class Rebuild:
         self.gifts: list[tuple[bytes, SealedPart]] = []
 
     def propose(self) -> Rebuild:
-        for name in (self.target, *self.givers):
+        for name in (self.target, *self.previous_owners):
             self.propose_one(name)
         return self
 
@@ -238,7 +238,7 @@ class Rebuild:
 
     def give(self) -> Rebuild:
         self.propose()
-        self.gifts = [self.give_one(name) for name in self.givers]
+        self.gifts = [self.give_one(name) for name in self.previous_owners]
         return self
 
     def give_one(self, name: str) -> tuple[bytes, SealedPart]:
@@ -261,7 +261,7 @@ class Destroy:
         self.committee = committee
         _, found = certificate_of(committee, key_id, epoch)
         members = {
-            "kind": Kind.DESTROY,
+            "kind": CeremonyKind.DESTROY,
             "certificate": found.digest,
             "policy": found.plan.policy,
             "quorum": found.plan.quorum,
@@ -319,7 +319,7 @@ def approve(committee: Committee, name: str, envelope: bytes, certificate: bytes
         ceremonies.approvals.decide(request, row.subject, approve=True)
 
 
-def twisted(shared: Shared, **changes: Any) -> Shared:
+def twisted(shared: ShareStepAnswer, **changes: Any) -> ShareStepAnswer:
     """Return a copy of ``shared`` with some fields replaced."""
     return replace(shared, **changes)
 

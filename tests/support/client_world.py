@@ -33,10 +33,10 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.protocol import (
     NO_LEASE,
-    Answer,
-    Leaf,
+    CustodianAnswer,
     LeaseTerms,
-    Window,
+    ReleaseEntry,
+    WindowStatement,
     encode_share,
     make_window,
     share_info,
@@ -76,14 +76,14 @@ class FakeCustodian:
     twisted: Mapping[int, frozenset[int]] = field(default_factory=dict)
     answer_key: Ed25519PrivateKey = field(default_factory=custodian_key)
 
-    def window(self, now: float) -> Window:
+    def window(self, now: float) -> WindowStatement:
         public = self.answer_key.public_key().public_bytes_raw()
         return make_window(CLUSTER, self.id, window_of(int(now)), b"boot secret of " + self.id.encode(), public)
 
     def window_statement(self, now: float) -> bytes:
         return self.window(now).sign(self.identity)
 
-    def answer(self, manifest: bytes, leaf: Leaf, recipient_public: bytes, now: float) -> Answer:
+    def answer(self, manifest: bytes, leaf: ReleaseEntry, recipient_public: bytes, now: float) -> CustodianAnswer:
         binding = peek_request(manifest).binding()
         shares = contributions(self.seeds, binding.context())
         if self.lies:

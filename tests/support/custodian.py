@@ -46,11 +46,11 @@ from keyquorum_core.operators.roster import Roster, sign_roster
 from keyquorum_core.operators.roster_entries import IndependentWitness, Operator, RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.presentation import sign_presentation
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.enrolment import initialise
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.tls import connections as tls
@@ -115,7 +115,7 @@ class Committee:
     coordinator_tls: tls.TlsIdentity
     ledger: MemoryLog
     clock: Callable[[], float]
-    nodes: dict[str, Node] = field(default_factory=dict)
+    nodes: dict[str, CustodianNode] = field(default_factory=dict)
     reached: dict[str, int] = field(default_factory=dict)
     """The newest size of the ledger that each custodian was shown."""
 
@@ -152,7 +152,7 @@ class Committee:
     def directory(self, custodian_id: str) -> Path:
         return self.folder / custodian_id
 
-    def open(self, custodian_id: str, *, shown: bool = True) -> Node:
+    def open(self, custodian_id: str, *, shown: bool = True) -> CustodianNode:
         """Return the custodian in this process. If it is not open yet, open it and show it the current ledger."""
         if custodian_id not in self.nodes:
             self.nodes[custodian_id] = open_node(
@@ -169,7 +169,7 @@ class Committee:
                 self.reached[custodian_id] = self.ledger.size
         return self.nodes[custodian_id]
 
-    def open_all(self) -> dict[str, Node]:
+    def open_all(self) -> dict[str, CustodianNode]:
         return {custodian_id: self.open(custodian_id) for custodian_id in self.ids}
 
     def commit(self, *contents: bytes) -> None:
@@ -321,7 +321,7 @@ class Committee:
             update=update_message(update),
         )
 
-    def leaf(self, envelope: bytes, evidence: bytes, **changes: object) -> Leaf:
+    def leaf(self, envelope: bytes, evidence: bytes, **changes: object) -> ReleaseEntry:
         """Return the leaf for a manifest envelope and an evidence document. Empty evidence means the owner asks."""
         opened, payload = manifest.open_manifest(envelope, self.owner.identity.public)
         recipient = base64.b64decode(json.loads(evidence)["hpke_key"]) if evidence else opened.owner_hpke
@@ -336,7 +336,7 @@ class Committee:
             "recipient": "worker" if evidence else "owner",
             "development": bool(evidence),
         }
-        return Leaf(**{**members, **changes})  # type: ignore[arg-type]
+        return ReleaseEntry(**{**members, **changes})  # type: ignore[arg-type]
 
     def evidence(
         self,

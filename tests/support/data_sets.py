@@ -12,15 +12,15 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import make_header
-from keyquorum_core.datasets.parts import DataInput, Parts
+from keyquorum_core.datasets.parts import DataInput, DataSetParts
 from keyquorum_core.datasets.sealing_key import assemble
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request, sign_key_request
-from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.metrics import Metrics
+from keyquorum_core.release.protocol import ReleaseEntry
+from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.server.calls.services import CustodianService
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
@@ -32,7 +32,7 @@ from tests.support.scenes import gate
 
 def service_of(node):
     """The calls that this custodian's server answers."""
-    return CustodianService(node, Metrics(node.config.id, node.config.jurisdiction))
+    return CustodianService(node, CustodianMetrics(node.config.id, node.config.jurisdiction))
 
 
 def offers_of(committee, key_id="key-1", epoch=1):
@@ -101,12 +101,12 @@ class Scene:
         return replace(request, data=(DataInput(header.encoded, self.grant(header) if grant is None else grant),))
 
     def answers(self, request, names, shown=None):
-        committee, parts = self.committee, Parts(shown or request.data)
+        committee, parts = self.committee, DataSetParts(shown or request.data)
         binding = peek_request(request.manifest).binding()
         answers = Answers(
             binding, committee.roster, committee.quorum, self.worker, "worker", clock=committee.clock, parts=parts
         )
-        answers._leaf = request.leaf, Leaf.parse(request.leaf).hash()
+        answers._leaf = request.leaf, ReleaseEntry.parse(request.leaf).hash()
         for node in map(committee.nodes.get, names):
             answers.take(node.gate.release(request), node.windows.current().statement)
         return answers

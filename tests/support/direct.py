@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import CeremonyProgress
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.legacy.protocol import protocol_of
@@ -88,7 +88,7 @@ def ceremonies_of(database, fanout, **more):
     return protocol_of(fanout.roster).ceremonies(database, fanout, changes=None, **more)
 
 
-async def end_of(ceremonies: Ceremonies, plan: bytes) -> CeremonyProgress:
+async def end_of(ceremonies: CeremonyManager, plan: bytes) -> CeremonyProgress:
     """Run a ceremony to its end and return its last progress report."""
     events = [event async for event in ceremonies.run(plan)]
     return events[-1]

@@ -30,14 +30,14 @@ from keyquorum_core.job.telemetry import (
     TELEMETRY_TYPE,
     Batch,
 )
-from keyquorum_core.leaves.types import Telemetry as TelemetryLeaf
+from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.release.key_request import open_request
-from keyquorum_core.release.protocol import Answer, Leaf
+from keyquorum_core.release.protocol import CustodianAnswer, ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
 from keyquorum_runtime.rpc.errors import to_status
-from keyquorum_runtime.rpc.guard import ANY_ROLE, Guard
+from keyquorum_runtime.rpc.guard import ANY_ROLE, RpcGuard
 from keyquorum_runtime.tls.connections import server_credentials, server_options
 from tests.support.client_world import CLUSTER, World, id_of
 from tests.support.fakes.fake_worker import Worker
@@ -136,20 +136,20 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
             message.error.CopyFrom(to_status(job.error))
         return message
 
-    def leaf_for_owner(self, job: JobRecord) -> Leaf:
-        return Leaf(
+    def leaf_for_owner(self, job: JobRecord) -> ReleaseEntry:
+        return ReleaseEntry(
             job_id=id_of(job.manifest_envelope),
             manifest_sha256=subject(job.payload).hex(),
             recipient_sha256=hashlib.sha256(job.manifest.owner_hpke).hexdigest(),
-            evidence_sha256=Leaf.NO_EVIDENCE,
+            evidence_sha256=ReleaseEntry.NO_EVIDENCE,
             key_id=job.manifest.key_id,
             epoch=job.manifest.epoch,
             time=int(self.clock()),
             recipient="owner",
         )
 
-    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> Leaf:
-        return Leaf(
+    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> ReleaseEntry:
+        return ReleaseEntry(
             job_id=id_of(job.manifest_envelope),
             manifest_sha256=subject(job.payload).hex(),
             recipient_sha256=hashlib.sha256(worker.recipient.public).hexdigest(),
@@ -179,10 +179,10 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
     def leaf_proof(self, leaf: bytes, *, cosigned: bool = False) -> bytes:
         return self.ledger.shown(leaf, cosigned=cosigned)
 
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         return self.shares(job.manifest_envelope, leaf, recipient)
 
-    def shares(self, envelope: bytes, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def shares(self, envelope: bytes, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for name, custodian in self.world.custodians.items():
             if name in self.silent:
                 continue
@@ -321,11 +321,11 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         self.seen.append(request.SerializeToString())
         asked = open_request(request.request, self.world.owner.public)
         binding, recipient = asked.binding(), asked.document.owner_hpke
-        leaf = Leaf(
+        leaf = ReleaseEntry(
             job_id=binding.job_id,
             manifest_sha256=binding.subject.hex(),
             recipient_sha256=hashlib.sha256(recipient).hexdigest(),
-            evidence_sha256=Leaf.NO_EVIDENCE,
+            evidence_sha256=ReleaseEntry.NO_EVIDENCE,
             key_id=binding.key_id,
             epoch=binding.epoch,
             time=int(self.clock()),
@@ -440,7 +440,7 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
             yield pb.DownloadChunk(data=data[start : start + 1000])
 
 
-def share(answer: Answer, window_statement: bytes) -> pb.AnswerEvent:
+def share(answer: CustodianAnswer, window_statement: bytes) -> pb.AnswerEvent:
     return pb.AnswerEvent(
         answer=custodian_pb.ReleaseAnswer(
             custodian=answer.custodian,
@@ -475,7 +475,7 @@ async def serving(
     def report(method: str, reference: str, error: BaseException) -> None:
         raise AssertionError(f"{method} failed") from error
 
-    server = grpc.aio.server(interceptors=[Guard(CLUSTER, ROLES, report=report)], options=server_options())
+    server = grpc.aio.server(interceptors=[RpcGuard(CLUSTER, ROLES, report=report)], options=server_options())
     rpc.add_ClusterServicer_to_server(coordinator, server)
     rpc.add_KeysServicer_to_server(coordinator, server)
     rpc.add_JobsServicer_to_server(coordinator, server)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint
@@ -47,7 +47,7 @@ class MemoryLog:
     def enter(self, content: bytes, at: int = 0) -> None:
         """Append the leaf of a change. From the first one on, updates carry all leaves and contents."""
         self.contents[self.size] = content
-        self.append(leaf_of(content, at or int(self.clock())).to_bytes())
+        self.append(ledger_entry_of(content, at or int(self.clock())).to_bytes())
 
     def tail(self, size: int) -> Tail | None:
         return Tail(0, tuple(self._leaves[:size]), tuple(self.contents.values())) if self.contents else None

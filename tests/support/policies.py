@@ -9,7 +9,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_core.policy.engine import PolicyEngine
-from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Request, Seat, WorkerFacts
+from keyquorum_core.policy.facts import DecidingRole, JobFacts, PolicyRequest, QuorumFacts, WorkerFacts
 from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.requests import Situation
@@ -17,7 +17,7 @@ from keyquorum_core.policy.requests import Situation
 __all__ = ["ALLOW_ALL", "CUSTODIAN", "NOW", "bundle", "engine", "job", "release", "situation", "submit", "worker"]
 
 NOW = 1_800_000_000
-CUSTODIAN = Seat("custodian", "ch-1", "CH")
+CUSTODIAN = DecidingRole("custodian", "ch-1", "CH")
 ALLOW_ALL = '@id("test.everything")\npermit (principal, action, resource);\n'
 
 
@@ -50,18 +50,18 @@ def worker(**changes: object) -> WorkerFacts:
 
 
 def situation(
-    seat: Seat = CUSTODIAN, now: int = NOW, lists: Mapping[str, ControlledList] | None = None, quorum: int = 3
+    seat: DecidingRole = CUSTODIAN, now: int = NOW, lists: Mapping[str, ControlledList] | None = None, quorum: int = 3
 ) -> Situation:
     return Situation(seat, QuorumFacts(quorum, 2), now, lists or {})
 
 
-def release(now: int = NOW, logged: bool = True, to: WorkerFacts | None = None, **changes: object) -> Request:
+def release(now: int = NOW, logged: bool = True, to: WorkerFacts | None = None, **changes: object) -> PolicyRequest:
     """A release to a worker."""
     return situation(now=now).release(job(**changes), to or worker(), logged=logged)
 
 
-def submit(now: int = NOW, **changes: object) -> Request:
-    return situation(Seat("coordinator"), now).submit(job(**changes))
+def submit(now: int = NOW, **changes: object) -> PolicyRequest:
+    return situation(DecidingRole("coordinator"), now).submit(job(**changes))
 
 
 def bundle(

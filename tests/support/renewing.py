@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.renewal import Renewal, prepare
 from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.scenes.restoring import enrol
@@ -43,6 +43,6 @@ def copied(committee: Committee, name: str, to: Path) -> Path:
     return to
 
 
-def open_copy(committee: Committee, folder: Path) -> Node:
+def open_copy(committee: Committee, folder: Path) -> CustodianNode:
     """Open a stolen copy, like a thief who knows the passphrase."""
     return open_node(folder, PASSPHRASE, clock=committee.clock)

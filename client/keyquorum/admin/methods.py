@@ -9,10 +9,10 @@ from contextlib import suppress
 from dataclasses import replace as changed
 from pathlib import Path
 
-from keyquorum.admin.operators.ceremonies import Ceremonies, CeremonyRecord, Ended
+from keyquorum.admin.operators.ceremonies import CeremonyClient, CeremonyRecord, Ended
 from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offers
 from keyquorum.admin.operators.dependents import Dependent, list_dependents
-from keyquorum.admin.operators.drills import Drills, DrillState, FinishedDrill, MomentCallback
+from keyquorum.admin.operators.drills import DrillClient, DrillState, FinishedDrill, MomentCallback
 from keyquorum.admin.operators.orders import peek_order
 from keyquorum.admin.operators.revocations import HeldRevocations, fetch, revocation_lists
 from keyquorum.admin.operators.subjects import resolve, typed
@@ -22,7 +22,7 @@ from keyquorum.admin.status.ineffective_entries import entry_findings
 from keyquorum.admin.status.verified import VerifiedEpochs
 from keyquorum.admin.status.workers import WorkerInfo, list_workers
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
@@ -77,7 +77,7 @@ class AdminMethods:
         """Return the connected workers and their capabilities, as the workers report them."""
         return await list_workers(self._session.connection())
 
-    def _widest(self) -> Connection:
+    def _widest(self) -> ClientConnection:
         """The connection of the profile's role that may see the most."""
         return self._session.connection("operator" if self._session.profile.operator is not None else "owner")
 
@@ -222,7 +222,7 @@ class AdminMethods:
         An order is valid for 8 days, and only under the roster with which it was created. Returns the new epoch for a
         rotation, or the outcome of a repair or destruction.
         """
-        return await Ceremonies(self._session.connection("operator"), self._session.profile, ()).send(
+        return await CeremonyClient(self._session.connection("operator"), self._session.profile, ()).send(
             order, progress or silent
         )
 
@@ -244,14 +244,14 @@ class AdminMethods:
         Requires the operator role. If ``before`` is the id of a drill, only runs that started before that drill are
         returned.
         """
-        return await Drills(self._session.connection("operator"), self._session.profile).state(before)
+        return await DrillClient(self._session.connection("operator"), self._session.profile).state(before)
 
     async def drill_documents(self) -> tuple[bytes, bytes]:
         """Sign the two documents of a revocation drill, which the other operators must then sign too.
 
         Requires the operator role.
         """
-        drills = Drills(self._session.connection("operator"), self._session.profile, await self._operators(()))
+        drills = DrillClient(self._session.connection("operator"), self._session.profile, await self._operators(()))
         return await drills.documents(int(self._session.clock()))
 
     async def drill_run(
@@ -274,21 +274,21 @@ class AdminMethods:
         operators: list[LoadedKeys] = []
         if kind in ("revocation", FULL) and documents is None:
             operators = await self._operators(operator_keys)
-        drills = Drills(self._session.connection("operator"), self._session.profile, operators)
+        drills = DrillClient(self._session.connection("operator"), self._session.profile, operators)
         return await drills.run(
             kind, key_id, now=int(self._session.clock()), documents=documents, moment=moment or (lambda moment: None)
         )
 
     async def drill_report(self, drill_id: str) -> FinishedDrill:
         """Return the signed report of a finished drill. Requires the operator role."""
-        return await Drills(self._session.connection("operator"), self._session.profile).report(drill_id)
+        return await DrillClient(self._session.connection("operator"), self._session.profile).report(drill_id)
 
     async def drill_cancel(self, drill_id: str) -> bool:
         """Stop a drill and undo the failure that it injected. Requires the operator role.
 
         Returns false if the drill is not running.
         """
-        return await Drills(self._session.connection("operator"), self._session.profile).cancel(drill_id)
+        return await DrillClient(self._session.connection("operator"), self._session.profile).cancel(drill_id)
 
     async def revocations(self) -> HeldRevocations:
         """Return the coordinator's current revocation document, after verifying it. Requires the operator role."""
@@ -324,8 +324,8 @@ class AdminMethods:
         """
         return await fetch_offers(self._session.connection("operator"), self._session.profile.roster)
 
-    async def _ceremonies(self, operator_keys: Sequence[str | os.PathLike[str]] = ()) -> Ceremonies:
-        return Ceremonies(
+    async def _ceremonies(self, operator_keys: Sequence[str | os.PathLike[str]] = ()) -> CeremonyClient:
+        return CeremonyClient(
             self._session.connection("operator"), self._session.profile, await self._operators(operator_keys)
         )
 

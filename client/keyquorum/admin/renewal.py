@@ -19,7 +19,7 @@ from keyquorum.admin.operators.rosters import SignedRoster, change_roster, cosig
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import Needs
+from keyquorum.cluster.report import RequiredOutcome
 from keyquorum_core.crypto.signing import Identity, open_multi
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.register import MAX_AHEAD
@@ -45,7 +45,7 @@ class ClusterReader(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RekeyChange:
     """A custodian's current entry in the roster, and the new entry from its card."""
 
     before: RosterCustodian
@@ -57,14 +57,14 @@ class Change:
         return self.after.has_keys_of(self.before)
 
 
-def open_change(card: bytes, roster: Roster) -> Change:
+def open_change(card: bytes, roster: Roster) -> RekeyChange:
     """Read a card from ``keyquorum-custodian rekey`` and compare it with the roster.
 
     Raises :class:`RefusedError`: ``UNKNOWN_CUSTODIAN``, or ``ROSTER`` for a card that moves the custodian to another
     jurisdiction or keeps an old key, which others may know.
     """
     after = open_card(card, cluster=roster.cluster).custodian
-    change = Change(roster.custodian(after.id), after)
+    change = RekeyChange(roster.custodian(after.id), after)
     if change.is_done:
         return change
     before = change.before
@@ -305,7 +305,7 @@ def remaining(client: ClusterReader, custodian: str, now: int) -> list[Task]:
     found = [each for key in newest for each in _epochs(client.key_epochs(key.key_id), profile, custodian)]
     held, present = client.revocations(), profile.roster.custodian(custodian)
     # The coordinator could show a signed list that it keeps out of the ledger.
-    is_open = held.confirmation is not None and not Needs.DECISION.is_met_by(held.confirmation)
+    is_open = held.confirmation is not None and not RequiredOutcome.DECISION.is_met_by(held.confirmation)
     revoked = NOTHING if is_open else held.revocations
     for roster in sorted(profile.earlier.values(), key=lambda each: each.version):
         named = next((each for each in roster.custodians if each.id == custodian), present)

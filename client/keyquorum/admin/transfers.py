@@ -13,25 +13,25 @@ from typing import Final
 
 from keyquorum.admin.operators.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.changes import Changes, is_certain, still_waits
+from keyquorum.cluster.changes import ClusterChanges, is_certain, still_waits
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.held_epochs import all_epochs
 from keyquorum.cluster.keys import fetch_keys
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.transfers import (
     Acceptance,
-    Step,
-    Transfer,
+    CompletedTransfer,
+    OwnerTransfer,
     acceptance_topic,
-    heirs_name,
+    new_owners_name,
     open_transfer,
     retired,
     retired_error,
@@ -120,7 +120,7 @@ class TransferMethods:
                 return found
         raise UnavailableError(Reason.NO_QUORUM, f"the transfers of {name} keep changing", next_step="Try again.")
 
-    async def _owner_after(self, name: str, steps: Sequence[tuple[str, Step]]) -> OwnerRecord:
+    async def _owner_after(self, name: str, steps: Sequence[tuple[str, CompletedTransfer]]) -> OwnerRecord:
         profile, changes, present = self._session.profile, self._changes(), await self._fingerprint_of(name)
         # Custodians do not name an owner that is revoked or removed, but its transfer can wait.
         candidates = {present, *(step.heir_fingerprint for _, step in steps[-1:])} - {""}
@@ -144,7 +144,7 @@ class TransferMethods:
         :meth:`transfer_accept`. Until then, :meth:`transfer_cancel` undoes it. ``identity`` is the new owner's public
         key file, which is needed only if the new owner is a new identity with your own name.
         """
-        value = replace(await self._own(), heir=to, heir_fingerprint=await self._heir(to, identity))
+        value = replace(await self._own(), heir=to, heir_fingerprint=await self._new_owner(to, identity))
         roster = self._session.profile.roster
         signer = (await self._session.unlocked("owner")).identity
         change = await self._change(value, PATIENCE)
@@ -169,9 +169,11 @@ class TransferMethods:
         key files of the other operators who sign.
         """
         check(PRINCIPAL, owner, "owner name")
-        heir = "" if to is None else await self._heir(to, identity)
+        heir = "" if to is None else await self._new_owner(to, identity)
         roster = self._session.profile.roster
-        value = Transfer(owner, await self._giver(owner, old_identity, heir), to or "", heir, by_operators=True)
+        value = OwnerTransfer(
+            owner, await self._previous_owner(owner, old_identity, heir), to or "", heir, by_operators=True
+        )
         if to is None and old_identity is None:
             await self._require_waiting(value)
         if to is not None:
@@ -236,7 +238,7 @@ class TransferMethods:
         if old_identity is None:  # stolen keys of earlier custodians could have named another giver
             self._session.require_same_custodians(roster)
         content = sign_bulletin(value.change(self._session.profile.roster, now, last), [signer])
-        with Report(Needs.DECISION, f"See `keyquorum identity show {owner}`.", warns=False) as report:
+        with CommandReport(RequiredOutcome.DECISION, f"See `keyquorum identity show {owner}`.", warns=False) as report:
             await report.enter(changes, content, f"your acceptance of the transfer of {owner}")
         return replace(found, accepted=True)
 
@@ -281,11 +283,11 @@ class TransferMethods:
                 closed.append(f"key {newest.key_id} (epoch {some_of([str(number) for number in numbers])})")
         return closed
 
-    def _changes(self, role: str | None = None) -> Changes:
+    def _changes(self, role: str | None = None) -> ClusterChanges:
         protocol_of(self._session.profile.roster).require("transfers")
         return self._session.changes(role)
 
-    async def _own(self, rule: str = "transfer only your own name") -> Transfer:
+    async def _own(self, rule: str = "transfer only your own name") -> OwnerTransfer:
         principal = self._session.profile.principal("owner")
         if principal.actor:
             raise RefusedError(
@@ -293,7 +295,7 @@ class TransferMethods:
                 f"you can {rule}, {principal.actor}. The names that you have inherited go with it",
                 next_step="Leave out KEYQUORUM_FOR and acts_for.",
             )
-        return Transfer(principal.name, (await self._session.unlocked("owner")).identity.public)
+        return OwnerTransfer(principal.name, (await self._session.unlocked("owner")).identity.public)
 
     async def _fingerprint_of(self, name: str, *, needed: bool = False) -> str:
         """The identity that a quorum states for a name."""
@@ -305,14 +307,14 @@ class TransferMethods:
                 raise
             return ""
 
-    async def _heir(self, name: str, file: str | os.PathLike[str] | None) -> str:
+    async def _new_owner(self, name: str, file: str | os.PathLike[str] | None) -> str:
         check(PRINCIPAL, name, "name of the new owner")
         # Custodians would name the heir's own heir, which cannot act under this name in the chain.
         if (steps := await steps_of(self._changes(), name)) and steps[-1][1].heir != name:
             raise retired_error(steps[-1][1])
         return await self._fingerprint_of(name, needed=True) if file is None else (await _read(name, file)).fingerprint
 
-    async def _giver(self, name: str, given: str | os.PathLike[str] | None, heir: str) -> PublicIdentity:
+    async def _previous_owner(self, name: str, given: str | os.PathLike[str] | None, heir: str) -> PublicIdentity:
         """The identity that retires. The operator or a quorum chooses it, and never the coordinator."""
         if given is not None and os.fspath(given).endswith(".json"):
             return await _read(name, given)
@@ -344,7 +346,7 @@ class TransferMethods:
             )
         return found
 
-    async def _require_waiting(self, value: Transfer) -> None:
+    async def _require_waiting(self, value: OwnerTransfer) -> None:
         """An earlier identity can have had the same name. Its transfer would go on."""
         await _require_not_retired(self._changes(), value.identity)
         found = await self._newest(self._changes(), value.identity.fingerprint)
@@ -357,7 +359,7 @@ class TransferMethods:
                 " key file or the whole fingerprint with --old-identity.",
             )
 
-    async def _change(self, value: Transfer, seconds: int) -> Bulletin:
+    async def _change(self, value: OwnerTransfer, seconds: int) -> Bulletin:
         roster, now, mark = (
             self._session.profile.roster,
             int(self._session.clock()),
@@ -365,7 +367,7 @@ class TransferMethods:
         )
         if not value.heir:
             return value.change(roster, now)
-        statements = (await self._changes().read([value.topic, mark, *map(heirs_name, value.names)])).statements
+        statements = (await self._changes().read([value.topic, mark, *map(new_owners_name, value.names)])).statements
         if step := mark.read(statements.newest(mark)):
             raise retired_error(step)
         value.require_names(statements.newest)
@@ -377,16 +379,16 @@ class TransferMethods:
         step = f"See `keyquorum identity show {value.owner}`."
         if not value.heir:
             step += " To stop a transfer without the coordinator, operators revoke the new owner with --offline."
-        with Report(Needs.DECISION, step, warns=False) as report:
+        with CommandReport(RequiredOutcome.DECISION, step, warns=False) as report:
             part = await report.enter(changes, content, value.words())
-            if not part.reached(Needs.DECISION):
+            if not part.reached(RequiredOutcome.DECISION):
                 await _require_not_retired(changes, value.identity)
         if (newest := await self._newest(changes, value.identity.fingerprint, change.digest)) is None:
             await _require_not_retired(changes, value.identity)
             raise UnavailableError(Reason.NO_QUORUM, f"{value.words()} was replaced by a later change", next_step=step)
         return newest
 
-    async def _newest(self, changes: Changes, fingerprint: str, wanted: str = "") -> TransferRecord | None:
+    async def _newest(self, changes: ClusterChanges, fingerprint: str, wanted: str = "") -> TransferRecord | None:
         """The newest change about this identity. None if there is none, or if it has not the digest ``wanted``."""
         topic = transfer_topic(fingerprint)
         reading = await changes.read([topic], contents=True)
@@ -394,7 +396,7 @@ class TransferMethods:
         if not digest or wanted not in ("", digest):
             return None
         value, mark = (
-            Transfer.read(peek_bulletin(reading.content(reading.statements.newest(topic)))),
+            OwnerTransfer.read(peek_bulletin(reading.content(reading.statements.newest(topic)))),
             waiting.topic(digest),
         )
         stops = [mark, *map(revoked, value.names)]
@@ -417,7 +419,7 @@ class TransferMethods:
         return TransferRecord(*facts, state, earliest, accepted, digest if state == "waiting" else "", ending)
 
 
-async def _warn_of_lost_name(changes: Changes, value: Transfer) -> None:
+async def _warn_of_lost_name(changes: ClusterChanges, value: OwnerTransfer) -> None:
     """Warn if the transfer takes the name from an heir that neither gives nor gets it."""
     steps = await steps_of(changes, value.owner)
     if not steps or value.identity.fingerprint in dict(steps):  # a retired giver is refused
@@ -432,18 +434,18 @@ async def _warn_of_lost_name(changes: Changes, value: Transfer) -> None:
         )
 
 
-async def _require_not_retired(changes: Changes, identity: PublicIdentity) -> None:
+async def _require_not_retired(changes: ClusterChanges, identity: PublicIdentity) -> None:
     mark = retired(identity.fingerprint)
     if step := mark.read((await changes.read([mark])).statements.newest(mark)):
         raise retired_error(step)
 
 
-def _last_moment(statements: Statements, now: int, seconds: int) -> int:
+def _last_moment(statements: LedgerStatements, now: int, seconds: int) -> int:
     # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
     return min(max(now, statements.reached(lambda each: each.ledger_time)) + seconds, MAX_INTEGER)
 
 
-def _done(fingerprint: str, step: Step) -> TransferRecord:
+def _done(fingerprint: str, step: CompletedTransfer) -> TransferRecord:
     facts = step.owner, fingerprint, step.heir, step.heir_fingerprint, step.by_operators
     return TransferRecord(*facts, "done", accepted=True)
 

@@ -17,10 +17,10 @@ from keyquorum.calls.inherited.environment import warn_of_missing
 from keyquorum.calls.job_group import ExecutorSettings, JobGroup, require_count
 from keyquorum.calls.joblib_backend import joblib_backend
 from keyquorum.calls.pickling import inner_function
-from keyquorum.calls.pool import Call
+from keyquorum.calls.pool import PendingCall
 from keyquorum.calls.program import Invocation, call_each, call_seeded
 from keyquorum.calls.project import Project
-from keyquorum.calls.snapshots import Part, PickledCall, Snapshots, seeded_states
+from keyquorum.calls.snapshots import PickledCall, SentValue, ValueSnapshots, seeded_states
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.session import Session
 from keyquorum_core.errors import MalformedError, Reason
@@ -37,7 +37,7 @@ class _Mapped:
     """The function of one ``map``. Its calls compare each variable with its snapshot only once."""
 
     function: Callable[..., Any]
-    unchanged: set[Part] | None
+    unchanged: set[SentValue] | None
 
 
 class JobExecutor(Executor):
@@ -59,7 +59,7 @@ class JobExecutor(Executor):
     ) -> None:
         project = Project(modules)
         kept_bytes = min(_MAX_KEPT_BYTES, (settings.job.options["resources"].memory_mib << 20) // _KEPT_SHARE)
-        self._snapshots = Snapshots(project, kept_bytes)
+        self._snapshots = ValueSnapshots(project, kept_bytes)
         self._retries = settings.retries
         self._options = settings.job.options
         self._max_workers = settings.max_workers
@@ -140,19 +140,19 @@ class JobExecutor(Executor):
         raise TypeError("an executor cannot be pickled. Create one in each process")
 
     def _submit_each(
-        self, invocations: list[Invocation], unchanged: set[Part] | None = None, *, may_wait: bool = True
+        self, invocations: list[Invocation], unchanged: set[SentValue] | None = None, *, may_wait: bool = True
     ) -> Future[Any]:
         callees = list({id(function): function for function, _, _ in invocations}.values())
         pickled = self._pickled((call_each, (invocations,), {}), callees, unchanged)
         return self._queue(pickled, (_kind_of(callees[0]), len(invocations)), may_wait=may_wait)
 
     def _queue(self, pickled: PickledCall, kind: Any, *, may_wait: bool = True) -> Future[Any]:
-        call = Call(Future(), pickled, kind, self._retries)
+        call = PendingCall(Future(), pickled, kind, self._retries)
         self._group.add(call, may_wait=may_wait)
         return call.future
 
     def _pickled(
-        self, invocation: Invocation, callees: Sequence[Any] = (), unchanged: set[Part] | None = None
+        self, invocation: Invocation, callees: Sequence[Any] = (), unchanged: set[SentValue] | None = None
     ) -> PickledCall:
         for function in callees or invocation[:1]:
             if not callable(function):

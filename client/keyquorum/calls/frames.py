@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, NoReturn
 
 from keyquorum.calls import serving
-from keyquorum.calls.pool import Call, Lane, Pool, stopped
+from keyquorum.calls.pool import AssignedCalls, CallPool, PendingCall, stopped
 from keyquorum.calls.results.printed import Printer
-from keyquorum.calls.serving import HEADER, Kind
-from keyquorum.calls.snapshots import Part, PickledCall, SampleWarning
+from keyquorum.calls.serving import HEADER, FrameKind
+from keyquorum.calls.snapshots import PickledCall, SampleWarning, SentValue
 from keyquorum.calls.values import read_error, read_value
 from keyquorum.calls.variables import LARGE_BUFFER, allocate
 from keyquorum.calls.versions import note_differences
@@ -22,8 +22,8 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 from keyquorum_runtime.caller.channel import Channel
 from keyquorum_runtime.listeners.tunnel import until_first
 
-_ANSWERS = (Kind.VALUE, Kind.ERROR, Kind.STOPPED)
-_FROM_JOB = (*_ANSWERS, Kind.GOODBYE, Kind.BEGUN, Kind.PRINTED, Kind.VERSIONS, Kind.BUFFER)
+_ANSWERS = (FrameKind.VALUE, FrameKind.ERROR, FrameKind.STOPPED)
+_FROM_JOB = (*_ANSWERS, FrameKind.GOODBYE, FrameKind.BEGUN, FrameKind.PRINTED, FrameKind.VERSIONS, FrameKind.BUFFER)
 _MAX_TEXT = 1 << 20
 """The most bytes in a frame with printed output or versions. Making them printable takes many times their size."""
 
@@ -37,7 +37,7 @@ class _Frame(NamedTuple):
     """The large arrays of a value, which have come in frames of their own."""
 
 
-class JobState:
+class JobProcessState:
     """What the caller knows about one job's process. It outlasts a channel."""
 
     def __init__(self, samples: SampleWarning, *, allow_pickle: bool, show_output: bool) -> None:
@@ -49,19 +49,19 @@ class JobState:
         self.unneeded: deque[int] = deque()
         """The parts that the job has, and that no call will need again."""
         self._samples = samples
-        self._parts: weakref.WeakSet[Part] = weakref.WeakSet()
+        self._parts: weakref.WeakSet[SentValue] = weakref.WeakSet()
 
-    def note_sent(self, part: Part) -> None:
+    def note_sent(self, part: SentValue) -> None:
         if part not in self._parts:
             self._parts.add(part)
             self._samples.note(part.generators, part.name)
             weakref.finalize(part, self.unneeded.append, part.number).atexit = False
 
 
-class Conversation:
+class FrameExchange:
     """The frames on one channel. Its methods raise :class:`KeyquorumError` if the channel breaks."""
 
-    def __init__(self, channel: Channel, job: JobState) -> None:
+    def __init__(self, channel: Channel, job: JobProcessState) -> None:
         self._channel = channel
         self._job = job
         self._received = memoryview(b"")
@@ -72,50 +72,50 @@ class Conversation:
     async def last_begun(self) -> int:
         """Read the job's first frame. No call after the one that it names has begun, or will begin."""
         frame = await self._read_frame()
-        if frame.kind != Kind.BEGUN:
+        if frame.kind != FrameKind.BEGUN:
             raise _invalid()
         return frame.number
 
     async def start(self, initializer: PickledCall) -> BaseException | None:
         """Have the job run its initializer, unless it has done so. Returns the initializer's exception."""
-        await self._send(self._frames_of(Kind.START, self.first_number, initializer))
+        await self._send(self._frames_of(FrameKind.START, self.first_number, initializer))
         frame = await self._next_answer()
-        if frame.kind == Kind.GOODBYE:
+        if frame.kind == FrameKind.GOODBYE:
             raise UnavailableError(Reason.UNAVAILABLE, "the job has ended, because it was idle")
         if frame.number != self.first_number:
             raise _invalid()
-        return self._outcome(frame)[1] if frame.kind == Kind.ERROR else None
+        return self._outcome(frame)[1] if frame.kind == FrameKind.ERROR else None
 
-    async def serve(self, pool: Pool, lane: Lane) -> None:
+    async def serve(self, pool: CallPool, lane: AssignedCalls) -> None:
         """Returns when the job has said that it runs no more calls."""
         await until_first(self._read_answers(pool, lane), self._send_calls(lane))
 
-    async def _send_calls(self, lane: Lane) -> NoReturn:
+    async def _send_calls(self, lane: AssignedCalls) -> NoReturn:
         while True:
             await lane.has_news.wait()
             lane.has_news.clear()
             await self._send(self._news(lane))
 
-    def _news(self, lane: Lane) -> Iterator[bytes | memoryview]:
+    def _news(self, lane: AssignedCalls) -> Iterator[bytes | memoryview]:
         while lane.stops or lane.unsent:
             if lane.stops:
-                yield HEADER.pack(Kind.STOP, lane.stops.popleft(), 0, 0)
+                yield HEADER.pack(FrameKind.STOP, lane.stops.popleft(), 0, 0)
             else:
                 call = lane.unsent.popleft()
                 call.number = next(self._job.numbers)
-                yield from self._frames_of(Kind.CALL, call.number, call.pickled)
+                yield from self._frames_of(FrameKind.CALL, call.number, call.pickled)
         if lane.should_quit:
-            yield HEADER.pack(Kind.QUIT, 0, 0, 0)
+            yield HEADER.pack(FrameKind.QUIT, 0, 0, 0)
 
-    def _frames_of(self, kind: Kind, number: int, call: PickledCall) -> Iterator[bytes | memoryview]:
+    def _frames_of(self, kind: FrameKind, number: int, call: PickledCall) -> Iterator[bytes | memoryview]:
         while self._job.unneeded:
             self._sent_parts.discard(unneeded := self._job.unneeded.popleft())
-            yield HEADER.pack(Kind.FORGET, unneeded, 0, 0)
+            yield HEADER.pack(FrameKind.FORGET, unneeded, 0, 0)
         for part in call.parts:
             if part.number not in self._sent_parts:
                 self._sent_parts.add(part.number)
                 self._job.note_sent(part)
-                yield HEADER.pack(Kind.PART, part.number, part.size, 0)
+                yield HEADER.pack(FrameKind.PART, part.number, part.size, 0)
                 yield from part.pieces
         yield HEADER.pack(kind, number, len(call.content), 0)
         yield call.content
@@ -133,13 +133,13 @@ class Conversation:
                 together += piece
         await self._channel.send(bytes(together))
 
-    async def _read_answers(self, pool: Pool, lane: Lane) -> None:
+    async def _read_answers(self, pool: CallPool, lane: AssignedCalls) -> None:
         while await self._read_answer(pool, lane):
             pass
 
-    async def _read_answer(self, pool: Pool, lane: Lane) -> bool:
+    async def _read_answer(self, pool: CallPool, lane: AssignedCalls) -> bool:
         frame = await self._next_answer()
-        if frame.kind == Kind.GOODBYE:
+        if frame.kind == FrameKind.GOODBYE:
             return False
         call = _answered_call(lane, frame)
         if len(frame.content) > MAX_RECORD or frame.buffers:
@@ -150,9 +150,9 @@ class Conversation:
         return True
 
     def _outcome(self, frame: _Frame) -> tuple[Any, BaseException | None]:
-        if frame.kind == Kind.STOPPED:
+        if frame.kind == FrameKind.STOPPED:
             return None, stopped()
-        if frame.kind == Kind.ERROR:
+        if frame.kind == FrameKind.ERROR:
             failure = read_error(bytes(frame.content), allow_pickle=self._job.allow_pickle)
         else:
             try:
@@ -167,13 +167,13 @@ class Conversation:
         buffers: list[memoryview] = []
         while (frame := await self._read_frame(serving.MAX_BYTES - sum(map(len, buffers)))).kind not in (
             *_ANSWERS,
-            Kind.GOODBYE,
+            FrameKind.GOODBYE,
         ):
-            if frame.kind == Kind.VERSIONS:
+            if frame.kind == FrameKind.VERSIONS:
                 self._job.versions = bytes(frame.content)
-            elif frame.kind == Kind.BUFFER and len(frame.content) >= LARGE_BUFFER:
+            elif frame.kind == FrameKind.BUFFER and len(frame.content) >= LARGE_BUFFER:
                 buffers.append(frame.content)
-            elif frame.kind != Kind.PRINTED:
+            elif frame.kind != FrameKind.PRINTED:
                 raise _invalid()
             elif self._job.printer is not None:
                 self._job.printer.show(bytes(frame.content), is_error=frame.number == 2)
@@ -181,7 +181,7 @@ class Conversation:
 
     async def _read_frame(self, most: int = serving.MAX_BYTES) -> _Frame:
         kind, number, size, microseconds = HEADER.unpack(await self._read(HEADER.size))
-        if kind not in _FROM_JOB or size > (_MAX_TEXT if kind in (Kind.PRINTED, Kind.VERSIONS) else most):
+        if kind not in _FROM_JOB or size > (_MAX_TEXT if kind in (FrameKind.PRINTED, FrameKind.VERSIONS) else most):
             raise _invalid()
         return _Frame(kind, number, await self._read(size), microseconds / 1e6)
 
@@ -199,9 +199,9 @@ class Conversation:
         return whole
 
 
-def _answered_call(lane: Lane, frame: _Frame) -> Call:
+def _answered_call(lane: AssignedCalls, frame: _Frame) -> PendingCall:
     """Calls are answered in their order. Only a stopped one can leave the job's queue early."""
-    if frame.kind == Kind.STOPPED:
+    if frame.kind == FrameKind.STOPPED:
         candidates = [call for call in lane.calls if call.is_stopped]
     else:
         candidates = list(itertools.islice(lane.calls, 1))

@@ -19,9 +19,9 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum.aio import AsyncClient
-from keyquorum.calls.frames import JobState
+from keyquorum.calls.frames import JobProcessState
 from keyquorum.calls.function_job import FunctionJob, Packages, program_files
-from keyquorum.calls.pool import Call, Pool
+from keyquorum.calls.pool import CallPool, PendingCall
 from keyquorum.calls.program import PYTHON
 from keyquorum.calls.results.printed import shows_output
 from keyquorum.calls.snapshots import PickledCall, SampleWarning
@@ -120,7 +120,7 @@ class JobGroup:
     def jobs(self) -> tuple[str, ...]:
         return tuple(self._all_jobs if self._ended.is_set() else self._jobs)
 
-    def add(self, call: Call, *, may_wait: bool) -> None:
+    def add(self, call: PendingCall, *, may_wait: bool) -> None:
         call.future.add_done_callback(self._note_cancelled)
         with self._room:
             # A callback of a future runs on the thread that makes room.
@@ -184,14 +184,14 @@ class JobGroup:
 
     # -- on the client's event loop -----------------------------------------------------------------------------------
 
-    def _add(self, call: Call) -> None:
+    def _add(self, call: PendingCall) -> None:
         self._samples.note(call.pickled.generators, "the function or an argument")
         self._pool.add(call)
         if self._ended.is_set():
             self._pool.fail_waiting(_stopped)
         self._pool.dispatch()
 
-    def _left(self, call: Call) -> None:
+    def _left(self, call: PendingCall) -> None:
         with self._room:
             self._calls -= 1
             self._bytes -= call.pickled.size
@@ -202,7 +202,7 @@ class JobGroup:
         self._loop = asyncio.get_running_loop()
         self._process = os.getpid()
         self._thread = threading.get_ident()
-        self._pool = Pool(self._left)
+        self._pool = CallPool(self._left)
         self._hopeful_places = 0
         self._closing = asyncio.Event()
         self._aborting = asyncio.Event()
@@ -305,7 +305,7 @@ class JobGroup:
         arguments = PYTHON, CHANNEL, str(settings.idle_seconds), "show" if settings.show_output else "hide"
         entrypoint = "python", "-m", "keyquorum_calls.relay", *arguments
         job = await settings.job.submit(self._client, {**self._files, **program_files()}, entrypoint, "executor")
-        state = JobState(self._samples, allow_pickle=settings.job.allow_pickle, show_output=settings.show_output)
+        state = JobProcessState(self._samples, allow_pickle=settings.job.allow_pickle, show_output=settings.show_output)
         self._jobs[job.id] = WarmJob(self._client, self._session, job.id, job.job.manifest, state)
         self._all_jobs.append(job.id)
         return self._jobs[job.id]

@@ -24,7 +24,7 @@ _AHEAD_BYTES: Final = 16 << 20
 
 
 @dataclass(eq=False, slots=True)
-class Call:
+class PendingCall:
     future: Future[Any]
     pickled: PickledCall = field(repr=False)
     function: Hashable
@@ -38,12 +38,12 @@ class Call:
     """Whether a job has died while it received this call."""
 
 
-class Lane:
+class AssignedCalls:
     """The calls that one job has got, and not answered yet."""
 
     def __init__(self) -> None:
-        self.calls: deque[Call] = deque()
-        self.unsent: deque[Call] = deque()
+        self.calls: deque[PendingCall] = deque()
+        self.unsent: deque[PendingCall] = deque()
         self.stops: deque[int] = deque()
         """The numbers of the calls that the job has to be told to stop."""
         self.is_connected = True
@@ -53,24 +53,24 @@ class Lane:
         self.seconds = 0.0
         self.bytes = 0
 
-    def has_room(self, call: Call) -> bool:
+    def has_room(self, call: PendingCall) -> bool:
         is_light = self.seconds < _AHEAD_SECONDS and self.bytes + call.pickled.size <= _AHEAD_BYTES
         return self.is_connected and (not self.calls or (is_light and len(self.calls) < _AHEAD_CALLS))
 
 
-class Pool:
+class CallPool:
     """``left`` is called for each call that is done."""
 
-    def __init__(self, left: Callable[[Call], None]) -> None:
+    def __init__(self, left: Callable[[PendingCall], None]) -> None:
         self._left = left
-        self._waiting: deque[Call] = deque()
+        self._waiting: deque[PendingCall] = deque()
         self._seconds: Cache[Hashable, float] = Cache(256)
-        self.lanes: list[Lane] = []
+        self.lanes: list[AssignedCalls] = []
         self.has_waiting = asyncio.Event()
         self.is_empty = asyncio.Event()
         self.is_empty.set()
 
-    def add(self, call: Call) -> None:
+    def add(self, call: PendingCall) -> None:
         self._waiting.append(call)
 
     def dispatch(self) -> None:
@@ -93,12 +93,14 @@ class Pool:
         _set(self.has_waiting, bool(waiting))
         _set(self.is_empty, not waiting and not any(lane.calls for lane in self.lanes))
 
-    def open_lane(self) -> Lane:
-        self.lanes.append(lane := Lane())
+    def open_lane(self) -> AssignedCalls:
+        self.lanes.append(lane := AssignedCalls())
         self.dispatch()
         return lane
 
-    def answered(self, lane: Lane, call: Call, seconds: float, value: Any, error: BaseException | None) -> None:
+    def answered(
+        self, lane: AssignedCalls, call: PendingCall, seconds: float, value: Any, error: BaseException | None
+    ) -> None:
         lane.calls.remove(call)
         lane.seconds = lane.seconds - call.expected_seconds if lane.calls else 0.0
         lane.bytes -= call.pickled.size
@@ -123,7 +125,7 @@ class Pool:
                     self.answered(lane, call, 0.0, None, stopped())
         self.dispatch()
 
-    def close_lane(self, lane: Lane, error_of: Callable[[Call], BaseException | None]) -> None:
+    def close_lane(self, lane: AssignedCalls, error_of: Callable[[PendingCall], BaseException | None]) -> None:
         """``error_of`` is asked about each call that was sent. It returns None for one that never began."""
         self.lanes.remove(lane)
         lane.closed.set()
@@ -159,7 +161,7 @@ class Pool:
             call.future.cancel()
         self.dispatch()
 
-    def _end(self, call: Call, value: Any, error: BaseException | None) -> None:
+    def _end(self, call: PendingCall, value: Any, error: BaseException | None) -> None:
         self._left(call)
         if error is None:
             call.future.set_result(value)
@@ -171,12 +173,12 @@ def stopped() -> CancelledError:
     return CancelledError("the call was stopped")
 
 
-def _begins(call: Call) -> bool:
+def _begins(call: PendingCall) -> bool:
     """Whether the call was not cancelled. It cannot be cancelled afterwards."""
     return call.future.running() or call.future.set_running_or_notify_cancel()
 
 
-def _load(lane: Lane) -> tuple[float, int]:
+def _load(lane: AssignedCalls) -> tuple[float, int]:
     return lane.seconds, len(lane.calls)
 
 

@@ -22,7 +22,7 @@ from typing import NamedTuple, NoReturn
 
 from . import serving
 from .program import require_python
-from .serving import HEADER, LAST_CALL, NUMBER, Kind
+from .serving import HEADER, LAST_CALL, NUMBER, FrameKind
 from .variables import allocate
 
 _STOP_SECONDS = 5.0
@@ -120,9 +120,9 @@ class _Relay:
     def serve(self, connection: socket.socket) -> None:
         """Returns when the job should end. Raises :class:`OSError` or :class:`EOFError` if the channel breaks."""
         self._connection = connection
-        self._waiting = deque(frame for frame in self._waiting if frame.kind in (Kind.PART, Kind.FORGET))
+        self._waiting = deque(frame for frame in self._waiting if frame.kind in (FrameKind.PART, FrameKind.FORGET))
         self._is_awaited = self._has_caller = False
-        self._send(Kind.BEGUN, self._begun)
+        self._send(FrameKind.BEGUN, self._begun)
         from_caller = _Frames(connection.fileno())
         active_at = time.monotonic()
         while self._hand_over():
@@ -148,7 +148,7 @@ class _Relay:
         # No call that is waiting now will run. The caller ends the channel when it has read that.
         with suppress(OSError):
             if self._status is None:
-                self._send(Kind.GOODBYE, 0)
+                self._send(FrameKind.GOODBYE, 0)
             else:
                 connection.shutdown(socket.SHUT_WR)
             connection.settimeout(_GOODBYE_SECONDS)
@@ -168,23 +168,23 @@ class _Relay:
         os._exit(128 - status if status < 0 else status)
 
     def _take(self, frame: _Frame) -> None:
-        if frame.kind != Kind.STOP:
+        if frame.kind != FrameKind.STOP:
             self._waiting.append(frame)
         elif self._is_running and frame.number == self._begun and self._status is None:
             self._stopped[:] = NUMBER.pack(frame.number)
             os.kill(self._child, signal.SIGINT)
             self._kill_at = self._kill_at or time.monotonic() + _STOP_SECONDS
-        elif calls := [call for call in self._waiting if (call.kind, call.number) == (Kind.CALL, frame.number)]:
+        elif calls := [call for call in self._waiting if (call.kind, call.number) == (FrameKind.CALL, frame.number)]:
             self._waiting.remove(calls[0])
-            self._send(Kind.STOPPED, frame.number)
+            self._send(FrameKind.STOPPED, frame.number)
 
     def _hand_over(self) -> bool:
         """Give the child the frames up to the next call. Returns whether the job goes on."""
         while self._waiting and not self._is_running and self._status is None:
             kind, number, pieces = self._waiting.popleft()
-            if kind == Kind.QUIT:
+            if kind == FrameKind.QUIT:
                 return False
-            if kind in (Kind.CALL, Kind.START):
+            if kind in (FrameKind.CALL, FrameKind.START):
                 os.pwrite(self._last_call, NUMBER.pack(number), 0)
                 self._begun = number
                 self._is_running = self._is_awaited = True
@@ -200,7 +200,7 @@ class _Relay:
         except EOFError:
             self._check_child(0)
             return
-        if any(frame.kind not in (Kind.VERSIONS, Kind.BUFFER) for frame in frames):
+        if any(frame.kind not in (FrameKind.VERSIONS, FrameKind.BUFFER) for frame in frames):
             self._is_running = False
             self._kill_at = None
             self._drain_output()
@@ -228,9 +228,9 @@ class _Relay:
             return
         serving.write_all(stream, deque([data]))
         if self._has_caller and self._shows_output:
-            self._send(Kind.PRINTED, stream, data)
+            self._send(FrameKind.PRINTED, stream, data)
 
-    def _send(self, kind: Kind, number: int, content: bytes = b"") -> None:
+    def _send(self, kind: FrameKind, number: int, content: bytes = b"") -> None:
         self._connection.sendall(HEADER.pack(kind, number, len(content), 0) + content)
 
 

@@ -32,7 +32,7 @@ MAX_BYTES = 1 << 30
 _JOINED_BYTES = 1 << 16
 
 
-class Kind(enum.IntEnum):
+class FrameKind(enum.IntEnum):
     CALL = 1
     START = 2
     QUIT = 3
@@ -49,7 +49,7 @@ class Kind(enum.IntEnum):
     BUFFER = 14
 
 
-Frame = tuple[Kind, list[Any]]
+Frame = tuple[FrameKind, list[Any]]
 """A frame's kind, and its content in pieces."""
 
 
@@ -68,10 +68,10 @@ def _value_frames(value: object) -> list[Frame]:
     ValuePickler(file, stays_in_pickle).dump(value)
     if (size := sum(map(len, pieces + buffers))) > MAX_BYTES:
         raise OverflowError(f"the return value has {size} bytes, and the limit is {MAX_BYTES}. Return it in parts")
-    return [*((Kind.BUFFER, [buffer]) for buffer in buffers), (Kind.VALUE, pieces)]
+    return [*((FrameKind.BUFFER, [buffer]) for buffer in buffers), (FrameKind.VALUE, pieces)]
 
 
-class Server:
+class CallServer:
     """The relay writes the number of a call into ``stopped`` before it interrupts that call with SIGINT."""
 
     def __init__(self, answers: int, stopped: mmap.mmap) -> None:
@@ -87,18 +87,18 @@ class Server:
         with os.fdopen(calls, "rb") as reader:
             while header := reader.read(HEADER.size):
                 kind, number, size, _ = HEADER.unpack(header)
-                if kind == Kind.PART:
+                if kind == FrameKind.PART:
                     reader.readinto(content := variables.allocate(size))
                     variables.keep_part(number, content)
                     del content
-                elif kind == Kind.FORGET:
+                elif kind == FrameKind.FORGET:
                     variables.forget_part(number)
                 else:
                     self._run(kind, number, reader.read(size))
 
     def _run(self, kind: int, number: int, content: bytes) -> None:
         began = time.perf_counter()
-        if kind == Kind.CALL:
+        if kind == FrameKind.CALL:
             answer = self._answer(number, content)
         else:  # after a lost connection, the initializer has run already
             answer = self._started = self._started or self._answer(number, content)
@@ -111,7 +111,7 @@ class Server:
             self._module_count = len(sys.modules)
             if versions != self._versions:
                 self._versions = versions
-                self._send((Kind.VERSIONS, [versions]), 0, 0.0)
+                self._send((FrameKind.VERSIONS, [versions]), 0, 0.0)
         for frame in answer:
             self._send(frame, number, seconds)
 
@@ -124,7 +124,7 @@ class Server:
             finally:
                 self._running = 0
         except BaseException as error:
-            return [(Kind.STOPPED, []) if self._is_stopped(number) else (Kind.ERROR, [describe(error)])]
+            return [(FrameKind.STOPPED, []) if self._is_stopped(number) else (FrameKind.ERROR, [describe(error)])]
 
     def interrupt(self, *signal_details: object) -> None:
         """A signal that comes after its call has ended must not hit the next one."""
@@ -143,7 +143,7 @@ class Server:
 
 
 def serve(calls: int, answers: int, stopped: mmap.mmap) -> None:
-    server = Server(answers, stopped)
+    server = CallServer(answers, stopped)
     signal.signal(signal.SIGINT, server.interrupt)
     server.serve(calls)
 

@@ -43,12 +43,12 @@ _GENERATORS: Final = {
 
 
 @dataclass(eq=False)
-class Part:
+class SentValue:
     """A snapshot or a large buffer. A job keeps it for as long as this object exists."""
 
     number: int
     pieces: Sequence[bytes | memoryview] = field(repr=False)
-    needs: tuple[Part, ...] = ()
+    needs: tuple[SentValue, ...] = ()
     """The snapshots that this one refers to."""
     generators: frozenset[str] = frozenset()
     """The digests of the states of its random generators."""
@@ -61,7 +61,7 @@ class Part:
 
 class PickledCall(NamedTuple):
     content: bytes
-    parts: list[Part]
+    parts: list[SentValue]
     """All that a job needs to load the call."""
     size: int
     """The bytes that this call has added to the caller's memory."""
@@ -97,7 +97,7 @@ class _Reference(NamedTuple):
     """Where a job finds its copy of ``original``."""
 
     original: Any
-    part: Part
+    part: SentValue
     position: int
 
 
@@ -129,7 +129,7 @@ class _Variable:
     """Its module or class, as a job knows it."""
     namespace: Any
     digest: str = ""
-    part: Part | None = None
+    part: SentValue | None = None
     """None after a change at home."""
     objects: dict[int, _Reference] = field(default_factory=dict)
     """The objects in the value, by their ids."""
@@ -227,7 +227,7 @@ class _SnapshotPickler(_Pickler):
     def __init__(self, file: Any, contained: Collection[int], holder_of: Callable[[int], _Variable | None]) -> None:
         self._contained = contained
         self._holder_of = holder_of
-        self.needs: dict[Part, _Variable] = {}
+        self.needs: dict[SentValue, _Variable] = {}
         self.shared_owners: dict[int, Any] = {}
         self.missing_owners: dict[int, Any] = {}
         super().__init__(file)
@@ -250,7 +250,7 @@ class _SnapshotPickler(_Pickler):
         return super().reducer_override(value)
 
 
-class Snapshots:
+class ValueSnapshots:
     """What the jobs of one executor, or the job of one call, know of the caller.
 
     The jobs keep up to ``kept_bytes`` of recent large arguments."""
@@ -262,10 +262,10 @@ class Snapshots:
         self._variables: dict[Place, _Variable] = {}
         self._holders: dict[int, dict[Place, _Variable]] = {}
         """The variables that contain an object, by its id."""
-        self._buffers: WeakValueDictionary[str, Part] = WeakValueDictionary()
-        self._recent: OrderedDict[Part, int] = OrderedDict()
+        self._buffers: WeakValueDictionary[str, SentValue] = WeakValueDictionary()
+        self._recent: OrderedDict[SentValue, int] = OrderedDict()
         self._recent_bytes = 0
-        self._unchanged: set[Part] = set()
+        self._unchanged: set[SentValue] = set()
         """The snapshots that have been compared with their variables for the present call."""
         self._settings: Settings = {}
         self._added_bytes = 0
@@ -277,14 +277,14 @@ class Snapshots:
         keywords: dict[str, Any],
         *,
         callees: Collection[Callable[..., Any]] = (),
-        unchanged: set[Part] | None = None,
+        unchanged: set[SentValue] | None = None,
     ) -> PickledCall:
         """``callees`` are the caller's functions, if ``function`` only runs them.
 
         Calls with the same set ``unchanged`` read each variable only once. Raises :class:`MalformedError`, and
         :class:`StateError` if the project's files are not what the caller runs."""
-        pieces: list[bytes | Part] = []
-        buffers: list[Part] = []
+        pieces: list[bytes | SentValue] = []
+        buffers: list[SentValue] = []
 
         def stays_in_pickle(buffer: Any) -> bool:
             if len(buffer.raw()) >= variables.LARGE_BUFFER:
@@ -310,10 +310,10 @@ class Snapshots:
             added_bytes = self._added_bytes
             settings = self._settings = changed_settings(self._settings)
             self._unchanged = set()
-        layout = [piece.number if isinstance(piece, Part) else piece for piece in pieces]
+        layout = [piece.number if isinstance(piece, SentValue) else piece for piece in pieces]
         numbers = [part.number for part in snapshots], layout, [part.number for part in buffers]
         content = pickle.dumps((*numbers, len(classes), settings))
-        parts = _with_needs(snapshots + buffers + [piece for piece in pieces if isinstance(piece, Part)])
+        parts = _with_needs(snapshots + buffers + [piece for piece in pieces if isinstance(piece, SentValue)])
         pieces.clear()  # the pickler is in a reference cycle, and must not keep the parts alive
         buffers.clear()
         environment = frozenset().union(
@@ -321,14 +321,14 @@ class Snapshots:
         )
         return PickledCall(content, parts, len(content) + added_bytes, _states(pickler.generators), environment)
 
-    def _piece(self, data: Any) -> bytes | Part:
+    def _piece(self, data: Any) -> bytes | SentValue:
         view = pickle.PickleBuffer(data).raw()
         return _copy(data) if len(view) < _LARGE else self._part_with(view)
 
-    def _part_with(self, view: memoryview) -> Part:
+    def _part_with(self, view: memoryview) -> SentValue:
         part = self._buffers.get(digest := _digest(view))
         if part is None:
-            part = self._buffers[digest] = Part(next(self._numbers), [variables.copy_of(view)])
+            part = self._buffers[digest] = SentValue(next(self._numbers), [variables.copy_of(view)])
             self._added_bytes += len(view)
         if len(view) <= self._kept_bytes:
             self._recent_bytes += len(view) - self._recent.pop(part, 0)
@@ -433,7 +433,7 @@ class Snapshots:
             variable.digest, memo = self._walk(variable)
             contained = memo.copy()
         name = f"the variable `{place[1]}`"
-        part = Part(next(self._numbers), pieces, tuple(pickler.needs), _states(pickler.generators), name)
+        part = SentValue(next(self._numbers), pieces, tuple(pickler.needs), _states(pickler.generators), name)
         written = pickler.memo.copy()
         for address, (_, value) in contained.items():
             if not self._can_be_shared(value):
@@ -477,8 +477,8 @@ def seeded_states() -> dict[str, object]:
     return states
 
 
-def _with_needs(parts: list[Part]) -> list[Part]:
-    found: dict[Part, None] = {}
+def _with_needs(parts: list[SentValue]) -> list[SentValue]:
+    found: dict[SentValue, None] = {}
     while parts:
         if (part := parts.pop()) not in found:
             found[part] = None

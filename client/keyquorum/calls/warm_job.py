@@ -12,13 +12,13 @@ from functools import partial
 from typing import Final
 
 from keyquorum.aio import AsyncClient
-from keyquorum.calls.frames import Conversation, JobState
-from keyquorum.calls.pool import Call, Lane, Pool
+from keyquorum.calls.frames import FrameExchange, JobProcessState
+from keyquorum.calls.pool import AssignedCalls, CallPool, PendingCall
 from keyquorum.calls.results.failures import cause_of, explain, remedy_for
 from keyquorum.calls.serving import LAST_CALL, NUMBER
 from keyquorum.calls.snapshots import PickledCall
 from keyquorum.cluster.session import Session
-from keyquorum.jobs.channel import AttestedChannel, Dialer, Proven
+from keyquorum.jobs.channel import AttestedChannel, ChannelDialer, Proven
 from keyquorum.jobs.job import FINAL_STATES, own_manifest
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
@@ -45,8 +45,8 @@ _DOUBT_SECONDS: Final = 30.0
 class _BrokenLane:
     """The calls that were not answered when a channel ended."""
 
-    pool: Pool
-    lane: Lane
+    pool: CallPool
+    lane: AssignedCalls
     first_number: int
     cause: BaseException
     timer: asyncio.TimerHandle
@@ -55,7 +55,9 @@ class _BrokenLane:
 class WarmJob:
     """A job that was submitted with the channel and the executor's program."""
 
-    def __init__(self, client: AsyncClient, session: Session, job_id: str, manifest: Manifest, state: JobState) -> None:
+    def __init__(
+        self, client: AsyncClient, session: Session, job_id: str, manifest: Manifest, state: JobProcessState
+    ) -> None:
         self._state = state
         self._broken: _BrokenLane | None = None
         self._client = client
@@ -68,15 +70,15 @@ class WarmJob:
         self._recipient = ""
         self._told = ""
 
-    async def serve(self, pool: Pool, initializer: PickledCall) -> None:
+    async def serve(self, pool: CallPool, initializer: PickledCall) -> None:
         """Returns when the job has left by itself. Raises the reason why it is of no more use."""
         connection = self._session.connection("owner")
-        dialer = Dialer(connection.own_channel, connection.error, self._session.clock)
+        dialer = ChannelDialer(connection.own_channel, connection.error, self._session.clock)
         try:
             while not self._has_ended:
                 with closing(await self._reach(dialer)) as channel:
                     self._note_machine(channel.proven.worker.leaf.recipient_sha256)
-                    await self._converse(Conversation(channel, self._state), pool, initializer)
+                    await self._converse(FrameExchange(channel, self._state), pool, initializer)
         finally:
             self._settle(0)
             await dialer.close()
@@ -86,7 +88,7 @@ class WarmJob:
             _LOG.warning("job %s was started again, so later calls run without its state", self.id)
         self._recipient = recipient
 
-    async def _converse(self, conversation: Conversation, pool: Pool, initializer: PickledCall) -> None:
+    async def _converse(self, conversation: FrameExchange, pool: CallPool, initializer: PickledCall) -> None:
         try:
             self._settle(await conversation.last_begun())
             failure = await conversation.start(initializer)
@@ -125,7 +127,7 @@ class WarmJob:
         is_known = last_begun >= broken.first_number
         oldest = broken.lane.calls[0] if broken.lane.calls else None
 
-        def error_of(call: Call) -> KeyquorumError | None:
+        def error_of(call: PendingCall) -> KeyquorumError | None:
             if not is_known or call.number <= last_begun:
                 return failure(call.number == last_begun) if failure else self._lost(broken.cause)
             # A call that is too large for the job's memory never begins, and would end one job after the other.
@@ -163,7 +165,7 @@ class WarmJob:
             details={"job": self.id},
         )
 
-    async def _reach(self, dialer: Dialer) -> AttestedChannel:
+    async def _reach(self, dialer: ChannelDialer) -> AttestedChannel:
         """Only attempts count that are made while the coordinator says that the job runs."""
         owner = await self._session.unlocked("owner")
         key = owner.recipient_for(suite_of(self._manifest.owner_hpke))

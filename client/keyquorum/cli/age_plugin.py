@@ -8,12 +8,12 @@ import time
 from functools import partial
 from pathlib import Path
 
-from keyquorum.data.age.plugin import Conversation, unwrap, wrap
+from keyquorum.data.age.plugin import AgeConversation, unwrap, wrap
 from keyquorum.data.age.stanza import Stanza
 from keyquorum_core.errors import KeyquorumError
 
 
-def _open(age: Conversation, profile: str, stanza: Stanza) -> bytes | None:
+def _open(age: AgeConversation, profile: str, stanza: Stanza) -> bytes | None:
     from keyquorum.cli.ui import output
     from keyquorum.cluster.files.keyfiles import Prompt
     from keyquorum.sync import connect
@@ -30,7 +30,7 @@ def _open(age: Conversation, profile: str, stanza: Stanza) -> bytes | None:
 
 def main() -> None:
     """The entry point of the console script."""
-    age = Conversation(sys.stdin.buffer, sys.stdout.buffer)
+    age = AgeConversation(sys.stdin.buffer, sys.stdout.buffer)
     try:
         match sys.argv[1:]:
             case ["--age-plugin=recipient-v1"]:

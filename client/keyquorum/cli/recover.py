@@ -171,7 +171,7 @@ def _open(
     damaged: Mapping[str, KeyquorumError],
     as_json: bool,
 ) -> None:
-    from keyquorum_core.recovery.answer import Answer
+    from keyquorum_core.recovery.answer import RecoveryAnswer
     from keyquorum_core.recovery.combining import Keys
     from keyquorum_core.recovery.file import MAX_FILE
     from keyquorum_runtime.disk.files import read_bytes
@@ -180,7 +180,7 @@ def _open(
     answers = []
     for path in answer_files:
         try:
-            answers.append(Answer(read_bytes(path, "an answer", MAX_FILE), request))
+            answers.append(RecoveryAnswer(read_bytes(path, "an answer", MAX_FILE), request))
         except KeyquorumError as error:
             error.message = f"{path}: {error.message}"
             raise

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 import grpc.aio
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.derivation import Combination
@@ -18,14 +18,14 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.release.answers import Answers
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 
 CLOCK_SKEW = 120  # how many seconds a custodian's clock may be behind the owner's
 OPEN_SECONDS = 60.0
 
 
 async def gather(
-    connection: Connection,
+    connection: ClientConnection,
     answers: Answers,
     job: str,
     *,
@@ -80,7 +80,7 @@ async def gather(
 
 
 async def _ask(
-    connection: Connection,
+    connection: ClientConnection,
     answers: Answers,
     opening: pb.OpenRequest,
     request: bytes,
@@ -111,7 +111,7 @@ async def _ask(
             if not isinstance(event, pb.AnswerEvent):  # the end of the stream
                 return
             connection.reached()
-            take_event(answers, as_claimed(event))
+            take_event(answers, as_unverified(event))
             report(len(answers.answered))
             if answers.combination(confirmed=True) is not None:
                 return

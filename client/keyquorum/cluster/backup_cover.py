@@ -6,7 +6,7 @@ import asyncio
 import logging
 from dataclasses import asdict, dataclass
 
-from keyquorum.cluster.held_epochs import HeldEpochs
+from keyquorum.cluster.held_epochs import EpochListings
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of, skipped_if_older
@@ -50,7 +50,7 @@ async def backup_cover(session: Session, epoch: KeyRecord) -> BackupCover:
     protocol_of(session.profile.roster).require("reports of backups")
     reading = await session.changes().status((), patient=True, outlook=False)
     quorum = session.profile.quorum
-    answers = await asyncio.to_thread(HeldEpochs, quorum, reading.statements, reading.attachments, {})
+    answers = await asyncio.to_thread(EpochListings, quorum, reading.statements, reading.attachments, {})
     # The coordinator could withhold the answers, so that the cluster seems to take no backups.
     if not quorum.is_qualified(answers.descriptions):
         raise UnavailableError(

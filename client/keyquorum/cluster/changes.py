@@ -15,9 +15,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
-from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated, Statements
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation, LedgerStatements, StatedChange
 from keyquorum_core.changes.statement import LOSS, Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -28,7 +28,7 @@ from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, shown, to_verify
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
@@ -42,7 +42,7 @@ _LOG = logging.getLogger("keyquorum")
 class Reading:
     """The valid statements for one question, and the envelopes that came with them."""
 
-    statements: Statements
+    statements: LedgerStatements
     _contents: Mapping[str, bytes]
     subjects: Sequence[bytes] = ()
     """For a status: the stored subjects that the coordinator lists, NOT VERIFIED."""
@@ -56,7 +56,7 @@ class Reading:
         """What the statements name by its digest, NOT VERIFIED."""
         return self._contents
 
-    def content(self, stated: Stated) -> bytes:
+    def content(self, stated: StatedChange) -> bytes:
         """The envelope whose payload has the stated digest. Raises :class:`RefusedError` (``DIGEST``)."""
         from keyquorum_core.changes.rules import name_of
 
@@ -71,10 +71,10 @@ class Reading:
         return content
 
 
-class Changes:
+class ClusterChanges:
     """The changes of a cluster whose roster has a ``cluster_id``."""
 
-    def __init__(self, connection: Connection, profile: Profile, after: str = "") -> None:
+    def __init__(self, connection: ClientConnection, profile: Profile, after: str = "") -> None:
         self._connection = connection
         self._profile = profile
         self._after = after
@@ -82,7 +82,7 @@ class Changes:
         """The undecided changes, and the topics with lost ones, of which the caller has been told."""
         self._stub = ChangesStub(connection.channel)
 
-    def after(self, digest: str) -> Changes:
+    def after(self, digest: str) -> ClusterChanges:
         """The same changes, but :meth:`read` counts only custodians that state this change as decided.
 
         So no stale or forked quorum can hide what the ledger has before it."""
@@ -113,13 +113,13 @@ class Changes:
         request = pb.StateRequest(question=question_message(question), contents=contents)
         reading = await self._reading(question, await self._connection.unary(self._stub.State, request))
         if warns:
-            self._warn_of_undecided(reading.statements, topics)
+            self._warn_of_pending(reading.statements, topics)
             self._warn_of_left_out(reading.statements, topics)
         return reading
 
     async def about_keys(
         self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str], *, quorum_only: bool = False
-    ) -> Statements:
+    ) -> LedgerStatements:
         """As :meth:`ask`, and also about the epochs of keys that are older than the ledger's say.
 
         With ``quorum_only``, the coordinator asks just enough custodians. Ask again if they do not agree."""
@@ -127,7 +127,7 @@ class Changes:
         question = replace(self._question(topics, changes), keys=tuple(sorted(set(keys))))
         request = pb.StateRequest(question=question_message(question), quorum_only=quorum_only)
         reading = await self._reading(question, await self._connection.unary(self._stub.State, request))
-        self._warn_of_undecided(reading.statements, topics)
+        self._warn_of_pending(reading.statements, topics)
         return reading.statements
 
     async def about_all_keys(self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str]) -> Reading:
@@ -136,7 +136,7 @@ class Changes:
         request = pb.StateRequest(question=question_message(question), quorum_only=True)
         return await self._reading(question, await self._connection.unary(self._stub.State, request))
 
-    async def about_subject(self, subject: str) -> Statements:
+    async def about_subject(self, subject: str) -> LedgerStatements:
         """Ask every custodian which subjects of revocations ``TARGET TEXT`` means. For operators."""
         question = replace(self._question((), ()), subject=subject)
         request = pb.StateRequest(question=question_message(question))
@@ -216,7 +216,7 @@ class Changes:
                 raise
             stopped += shown(answer).stopped_jobs
             found = reading.statements.confirmation(change.digest, restricts=restricts, last_moment=change.last_moment)
-            if found.outcome is not Outcome.UNKNOWN:
+            if found.outcome is not ChangeOutcome.UNKNOWN:
                 with contextlib.suppress(OSError):
                     kept.unlink()
                 break
@@ -230,12 +230,12 @@ class Changes:
         """A question that goes with an order, before the digest of its outcome is known. See :meth:`in_force`."""
         return self._question((), ())
 
-    async def in_force(self, early: Question, digest: str, statements: Claimed[pb.StateResponse]) -> bool:
+    async def in_force(self, early: Question, digest: str, statements: UnverifiedValue[pb.StateResponse]) -> bool:
         """Whether all custodians state that this change is in force, in answer to an :meth:`early_question`."""
         reading = await self._reading(replace(early, changes=(digest,)), statements)
-        return reading.statements.confirmation(digest).outcome is Outcome.IN_FORCE
+        return reading.statements.confirmation(digest).outcome is ChangeOutcome.IN_FORCE
 
-    def _warn_of_undecided(self, statements: Statements, topics: Iterable[Topic]) -> None:
+    def _warn_of_pending(self, statements: LedgerStatements, topics: Iterable[Topic]) -> None:
         doubted: dict[str, Topic] = {}
         for topic in topics:
             for digest in _undecided(statements, topic):
@@ -250,7 +250,7 @@ class Changes:
                 f" and {len(new) - _NAMED} more" if len(new) > _NAMED else "",
             )
 
-    def _warn_of_left_out(self, statements: Statements, topics: Sequence[Topic]) -> None:
+    def _warn_of_left_out(self, statements: LedgerStatements, topics: Sequence[Topic]) -> None:
         # Custodians state missing history in the form of a kept change.
         left_out = next((topic for topic in topics if topic != LOSS and statements.is_left_out(topic)), None)
         # A liar could state the bare tag as the digest of an undecided change.
@@ -266,7 +266,7 @@ class Changes:
         tags = sorted({each.tag for each in topics})
         return Question(secrets.token_hex(16), tuple(tags), tuple(sorted(set(changes))), self._history())
 
-    async def _reading(self, question: Question, claimed: Claimed[pb.StateResponse]) -> Reading:
+    async def _reading(self, question: Question, claimed: UnverifiedValue[pb.StateResponse]) -> Reading:
         if version := self._profile.gap_after():  # keys that were made under the skipped rosters need them
             with contextlib.suppress(KeyquorumError):
                 sent = await self._connection.unary(self._stub.State, pb.StateRequest(rosters_after=version))
@@ -289,16 +289,16 @@ class Changes:
                 self._advance_history(question.history, history)
         return Reading(statements, dict(answer.contents), answer.subjects, answer.team)
 
-    def _has_unknown_signers(self, statements: Statements, answer: pb.StateResponse) -> bool:
+    def _has_unknown_signers(self, statements: LedgerStatements, answer: pb.StateResponse) -> bool:
         """Whether so many custodians may have new keys that the others cannot lead to their roster."""
         known = statements.valid.keys() | statements.under_any_roster.keys()
         return not known.issuperset(answer.statements) and not self._profile.quorum.is_qualified(known)
 
-    async def _verify(self, question: Question, answer: pb.StateResponse) -> Statements:
+    async def _verify(self, question: Question, answer: pb.StateResponse) -> LedgerStatements:
         envelopes, problems = dict(answer.statements), dict(answer.problems)
         while True:
             roster = self._profile.roster
-            statements = await asyncio.to_thread(Statements, roster, question, envelopes, problems)
+            statements = await asyncio.to_thread(LedgerStatements, roster, question, envelopes, problems)
             # The coordinator could hold an answer of stolen keys until another call or process pins the next roster.
             self._profile.follow_file()
             if roster is self._profile.roster:
@@ -340,7 +340,7 @@ class Changes:
         return found if SHA256_HEX.fullmatch(found) else ""
 
 
-def _require_present(statements: Statements, kind: str, content: bytes) -> None:
+def _require_present(statements: LedgerStatements, kind: str, content: bytes) -> None:
     from keyquorum_core.changes.owners import KINDS
 
     value = KINDS[kind].of(content)
@@ -354,19 +354,19 @@ def _require_present(statements: Statements, kind: str, content: bytes) -> None:
         )
 
 
-def _count_only_after(statements: Statements, digest: str) -> None:
+def _count_only_after(statements: LedgerStatements, digest: str) -> None:
     for name, each in list(statements.current.items()):
         if digest not in each.decided:
             del statements.current[name]
             statements.problems[name] = "it does not state the command's change as committed"
 
 
-def is_certain(statements: Statements, topic: Topic) -> bool:
+def is_certain(statements: LedgerStatements, topic: Topic) -> bool:
     """Whether no custodian states a change of this topic that only a fork may have."""
     return not _undecided(statements, topic)
 
 
-def still_waits(statements: Statements, digest: str, what: str) -> bool:
+def still_waits(statements: LedgerStatements, digest: str, what: str) -> bool:
     """For a question about a change that is in the ledger, and about its mark ``waiting``. Raises ``NO_QUORUM``."""
     from keyquorum_core.changes import waiting
 
@@ -378,7 +378,7 @@ def still_waits(statements: Statements, digest: str, what: str) -> bool:
     return waits or not has
 
 
-def _undecided(statements: Statements, topic: Topic) -> list[str]:
+def _undecided(statements: LedgerStatements, topic: Topic) -> list[str]:
     """The changes that a custodian calls undecided, unless all custodians have them or a quorum has decided them.
 
     One custodian is enough. A liar could agree with the main log on the topic, and with a fork on another member."""
@@ -393,7 +393,7 @@ def _undecided(statements: Statements, topic: Topic) -> list[str]:
     return sorted(found)
 
 
-def _warn_of_doubted_owner(statements: Statements, name: str) -> None:
+def _warn_of_doubted_owner(statements: LedgerStatements, name: str) -> None:
     """If a quorum states no identity for a name, only a fork may have its revocation or removal."""
     is_doubted = statements.problems or any(each.owner_fingerprint for each in statements.valid.values())
     if is_doubted and statements.reached(lambda each: not each.owner_fingerprint):

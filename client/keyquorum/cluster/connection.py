@@ -4,7 +4,7 @@ Every call of this library can be repeated safely: submissions, commits and uplo
 ceremonies by their id. So a call is repeated if the connection fails, and if the coordinator says that it is stopping
 or busy. While the coordinator is away, the profile is read again, because it may name a replacement by now.
 
-Every answer is :class:`Claimed`.
+Every answer is :class:`UnverifiedValue`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc as drills_rpc
 from keyquorum_protos.v1 import sealing_pb2_grpc as sealing_rpc
 from keyquorum_runtime.caller.connection import CoordinatorConnection
-from keyquorum_runtime.rpc.claimed import Claimed
+from keyquorum_runtime.rpc.claimed import UnverifiedValue
 from keyquorum_runtime.rpc.errors import busy
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff, may_pass
 from keyquorum_runtime.tls.caller_tls import CallerTls
@@ -38,7 +38,7 @@ from keyquorum_runtime.tls.connections import dns_name
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.workloads.workload import Workload
+    from keyquorum.cluster.workloads.workload import WorkloadIdentity
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
@@ -87,7 +87,7 @@ def _place(profile: Profile) -> tuple[str, list[bytes], str]:
     return profile.coordinator, [pem.encode() for pem in profile.roster.coordinator_tls], name
 
 
-class Connection(CoordinatorConnection):
+class ClientConnection(CoordinatorConnection):
     """gRPC stubs on one channel. The coordinator must have the TLS certificate that the roster pins.
 
     The caller's certificate in ``files`` is renewed in the last third of its lifetime. Raises :class:`RefusedError`
@@ -122,7 +122,7 @@ class Connection(CoordinatorConnection):
         )
         super().__init__(tls)
         channel = self.channel
-        self._workload: Workload | None = None
+        self._workload: WorkloadIdentity | None = None
         self._renewing: asyncio.Task[None] | None = None
         self._logging_in = asyncio.Lock()
         self.clock = clock
@@ -173,10 +173,10 @@ class Connection(CoordinatorConnection):
         if self._renewing is None or self._renewing.done():
             self._renewing = asyncio.create_task(self._keep_logged_in(workload))
 
-    async def _log_in(self, workload: Workload) -> None:
+    async def _log_in(self, workload: WorkloadIdentity) -> None:
         await workload.renew(self._shared.roster, *_place(self._profile)[1:], self.clock)
 
-    async def _keep_logged_in(self, workload: Workload) -> None:
+    async def _keep_logged_in(self, workload: WorkloadIdentity) -> None:
         """Transfers and waiting calls outlast a token."""
         while True:
             await asyncio.sleep(max(1.0, workload.seconds_until_due(self.clock())))
@@ -194,7 +194,7 @@ class Connection(CoordinatorConnection):
         request: Request,
         *,
         timeout: float | None = None,
-    ) -> AsyncGenerator[Claimed[Response], None]:
+    ) -> AsyncGenerator[UnverifiedValue[Response], None]:
         await self.ready()
         async with aclosing(super().stream(method, request, timeout=timeout)) as responses:
             async for response in responses:
@@ -273,7 +273,7 @@ class Connection(CoordinatorConnection):
         timeout: float = 30.0,
         patient: bool = True,
         waits: Callable[[KeyquorumError], None] = lambda error: None,
-    ) -> Claimed[Response]:
+    ) -> UnverifiedValue[Response]:
         """Make a call, and repeat it while the connection fails. Raises a typed error.
 
         Unless ``patient``, the call is made once and takes at most :data:`FIRST_CONTACT_SECONDS`. ``waits`` gets the

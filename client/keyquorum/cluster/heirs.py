@@ -5,20 +5,20 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.one_reading import Reader, from_one_reading
+from keyquorum.cluster.one_reading import TopicReader, from_one_reading
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of, skipped_if_older
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.header import DataSetHeader, Description
+from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
     from keyquorum_core.changes.topics import Topic
-    from keyquorum_core.changes.transfers import Step
+    from keyquorum_core.changes.transfers import CompletedTransfer
 
 
 @from_one_reading
-async def steps_from(changes: Reader, fingerprint: str) -> list[Step]:
+async def steps_from(changes: TopicReader, fingerprint: str) -> list[CompletedTransfer]:
     """The transfers that lead from this identity to the one that acts for it now. Raises ``NO_QUORUM``."""
     from keyquorum_core.changes.transfers import follow_stated, walk_steps
 
@@ -26,23 +26,23 @@ async def steps_from(changes: Reader, fingerprint: str) -> list[Step]:
 
 
 @from_one_reading
-async def steps_of(changes: Reader, name: str, *, decided: bool = False) -> list[tuple[str, Step]]:
+async def steps_of(changes: TopicReader, name: str, *, decided: bool = False) -> list[tuple[str, CompletedTransfer]]:
     """The transfers that lead to the owner that controls this name, each with the identity that it retired.
 
     With ``decided``, only those that no fork can undo."""
     from keyquorum_core.changes.transfers import follow_stated, transferred, walk_steps
 
-    meaning = partial(_decided_meaning if decided else _meaning, changes)
+    meaning = partial(_committed_value if decided else _meaning, changes)
     first = await meaning(transferred(name))
     steps = await follow_stated(walk_steps(first), meaning) if first else []
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
 
-async def _meaning(changes: Reader, mark: Topic) -> str:
+async def _meaning(changes: TopicReader, mark: Topic) -> str:
     return (await changes.read([mark])).statements.newest(mark).means
 
 
-async def _decided_meaning(changes: Reader, mark: Topic) -> str:
+async def _committed_value(changes: TopicReader, mark: Topic) -> str:
     statements = (await changes.read([mark])).statements
     # A liar could side with another honest custodian in each mark, and show a chain that never had the name.
     statements.agreed("the committed transfers", lambda each: tuple(one.decided for one in each.topics))
@@ -50,7 +50,7 @@ async def _decided_meaning(changes: Reader, mark: Topic) -> str:
 
 
 @from_one_reading
-async def _holders(changes: Reader, name: str, heir: str = "", *, of_any_heir: bool = False) -> list[list[str]]:
+async def _holders(changes: TopicReader, name: str, heir: str = "", *, of_any_heir: bool = False) -> list[list[str]]:
     from keyquorum_core.changes.transfers import follow_stated, walk_holders
 
     return await follow_stated(walk_holders(name, heir, of_any_heir=of_any_heir), partial(_meaning, changes))
@@ -58,11 +58,11 @@ async def _holders(changes: Reader, name: str, heir: str = "", *, of_any_heir: b
 
 @from_one_reading
 async def _has_inherited(
-    changes: Reader, name: str, identity: PublicIdentity, heir: PublicIdentity, *, decided: bool = False
+    changes: TopicReader, name: str, identity: PublicIdentity, heir: PublicIdentity, *, decided: bool = False
 ) -> bool:
     from keyquorum_core.changes.transfers import follow_stated, walk_inheritance
 
-    meaning = partial(_decided_meaning if decided else _meaning, changes)
+    meaning = partial(_committed_value if decided else _meaning, changes)
     # An owner whose name the heir has accepted keeps its key. It could seal data or sign services as the heir.
     steps = await follow_stated(walk_inheritance(name, identity.fingerprint), meaning)
     return any(each.heir_fingerprint == heir.fingerprint for each in steps)
@@ -70,7 +70,7 @@ async def _has_inherited(
 
 @from_one_reading
 async def _how_inherited(
-    changes: Reader, name: str, identity: PublicIdentity, heir: PublicIdentity
+    changes: TopicReader, name: str, identity: PublicIdentity, heir: PublicIdentity
 ) -> tuple[bool, bool]:
     """Whether ``heir`` has inherited this name from ``identity``, and whether a quorum states that as decided."""
     if not await _has_inherited(changes, name, identity, heir):
@@ -82,7 +82,7 @@ async def _how_inherited(
 
 
 @from_one_reading
-async def inherited_identities(changes: Reader, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
+async def inherited_identities(changes: TopicReader, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
     """The identities from which ``heir`` has inherited this name."""
     return [each for each in await earlier_identities(changes, name) if await _has_inherited(changes, name, each, heir)]
 
@@ -94,9 +94,9 @@ async def is_own(session: Session, identity: PublicIdentity) -> bool:
     inherited = session.inherited
     if identity == own or identity in inherited:
         return True
-    has_inherited, is_decided = await _how_inherited(session.changes("owner"), me.name, identity, own)
+    has_inherited, is_committed = await _how_inherited(session.changes("owner"), me.name, identity, own)
     # A fork's transfer must not outlast the fork.
-    if is_decided:
+    if is_committed:
         inherited.add(identity)
     return has_inherited
 
@@ -151,7 +151,7 @@ def _of_stranger(header: DataSetHeader) -> RefusedError:
     )
 
 
-async def require_sealer(session: Session, about: Description) -> None:
+async def require_sealer(session: Session, about: DataSetDescription) -> None:
     """Raises :class:`RefusedError` (``DELEGATION``) if no one would open the caller's header for this data set."""
     if not await _may_seal(session, about, (await session.unlocked("owner")).identity.public):
         raise RefusedError(
@@ -162,7 +162,7 @@ async def require_sealer(session: Session, about: Description) -> None:
         )
 
 
-async def _may_seal(session: Session, about: Description, signer: PublicIdentity) -> bool:
+async def _may_seal(session: Session, about: DataSetDescription, signer: PublicIdentity) -> bool:
     """Whether the signer is the owner, or is or was a member who may store its data."""
     # An heir that has lost the name could seal new data in the name of the identity before it.
     if await _answers_for(session, about, signer) and await is_own(session, signer):
@@ -173,7 +173,7 @@ async def _may_seal(session: Session, about: Description, signer: PublicIdentity
     return bool((await changes.read([mark])).statements.newest(mark).digest)
 
 
-async def _answers_for(session: Session, about: Description, signer: PublicIdentity) -> bool:
+async def _answers_for(session: Session, about: DataSetDescription, signer: PublicIdentity) -> bool:
     """Whether this identity is the caller's, or has had the data set."""
     if signer in (about.owner_identity, (await session.unlocked("owner")).owner_identity):
         return True
@@ -181,13 +181,13 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
     return await leads_to(session.changes("owner"), about.owner_identity, signer)
 
 
-async def earlier_identities(changes: Reader, name: str) -> list[PublicIdentity]:
+async def earlier_identities(changes: TopicReader, name: str) -> list[PublicIdentity]:
     """All retired identities that had this name, or had inherited it. They can have different heirs."""
     chains = await _holders(changes, name, of_any_heir=True)
     return await _identities(changes, [each for chain in chains for each in reversed(chain)])
 
 
-async def leads_to(changes: Reader, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
+async def leads_to(changes: TopicReader, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
     """Whether ``identity`` is ``earlier``, or one of its heirs."""
     if earlier == identity:
         return True
@@ -195,20 +195,22 @@ async def leads_to(changes: Reader, earlier: PublicIdentity, identity: PublicIde
 
 
 @from_one_reading
-async def givers(changes: Reader, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
+async def previous_owners(changes: TopicReader, name: str, heir: PublicIdentity) -> list[PublicIdentity]:
     """The identities before ``heir`` in the chains of this name, also those that had lost the name."""
-    from keyquorum_core.changes.transfers import follow_stated, walk_givers
+    from keyquorum_core.changes.transfers import follow_stated, walk_previous_owners
 
-    found = await follow_stated(walk_givers(name, heir.fingerprint), partial(_meaning, changes))
+    found = await follow_stated(walk_previous_owners(name, heir.fingerprint), partial(_meaning, changes))
     return await _identities(changes, found)
 
 
 @from_one_reading
-async def rivals(changes: Reader, owner: str, signer: PublicIdentity, heir: PublicIdentity) -> list[PublicIdentity]:
+async def rivals(
+    changes: TopicReader, owner: str, signer: PublicIdentity, heir: PublicIdentity
+) -> list[PublicIdentity]:
     """The identities that could have the owner's name while their commands did not reach what ``signer`` has signed.
 
     ``heir`` must have inherited from ``signer``. Raises ``NO_QUORUM``."""
-    holders = heir, *await givers(changes, owner, heir)
+    holders = heir, *await previous_owners(changes, owner, heir)
     others = [each for each in holders if not await leads_to(changes, each, signer)]
     names = {each.heir_fingerprint: each.heir for each in await steps_from(changes, signer.fingerprint)}
     # A quorum that lacks this transfer could also lack what a rival has done before it.
@@ -221,7 +223,7 @@ async def rivals(changes: Reader, owner: str, signer: PublicIdentity, heir: Publ
     return others
 
 
-async def earlier_by_chain(changes: Reader, name: str, heir: PublicIdentity) -> list[list[PublicIdentity]]:
+async def earlier_by_chain(changes: TopicReader, name: str, heir: PublicIdentity) -> list[list[PublicIdentity]]:
     """The retired identities in each chain of the name that ends at ``heir``, the latest first. Raises
     ``UNKNOWN_OWNER`` if it is retired too."""
     from keyquorum_core.changes.transfers import retired_error
@@ -233,15 +235,17 @@ async def earlier_by_chain(changes: Reader, name: str, heir: PublicIdentity) -> 
     return [await _identities(changes, each) for each in chains]
 
 
-async def _identities(changes: Reader, retired: list[str]) -> list[PublicIdentity]:
-    from keyquorum_core.changes.transfers import Transfer, transfer_topic
+async def _identities(changes: TopicReader, retired: list[str]) -> list[PublicIdentity]:
+    from keyquorum_core.changes.transfers import OwnerTransfer, transfer_topic
     from keyquorum_core.operators.bulletin import peek_bulletin
 
     topics = list(map(transfer_topic, dict.fromkeys(retired)))
     if not topics:
         return []
     reading = await changes.read(topics, contents=True)
-    return [Transfer.read(peek_bulletin(reading.content(reading.statements.newest(each)))).identity for each in topics]
+    return [
+        OwnerTransfer.read(peek_bulletin(reading.content(reading.statements.newest(each)))).identity for each in topics
+    ]
 
 
 async def order_deletion(session: Session, kind: str, subject: str) -> bytes:

@@ -18,13 +18,13 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from keyquorum.cluster import keys as keyring
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord, list_epochs, lists_if_active
 from keyquorum.cluster.profile import Profile
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
@@ -40,7 +40,7 @@ _Facts = tuple[str, str, int, bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class EpochList:
     """One custodian's list: for each epoch that it holds, the facts and the time of its retirement, or 0."""
 
     epochs: Mapping[_Where, tuple[_Facts, int]]
@@ -49,7 +49,7 @@ class Listed:
     """These, and the other epochs that exist by its ledger."""
 
     @staticmethod
-    def parse(data: bytes) -> Listed:
+    def parse(data: bytes) -> EpochList:
         """Raises :class:`DecodeError` and :class:`KeyquorumError`."""
         message = changes_pb2.EpochList.FromString(data)
         terms = list(message.terms)
@@ -66,7 +66,7 @@ class Listed:
             if (lacking := _NAME.fullmatch(name)) is None:
                 raise MalformedError(Reason.MALFORMED, "the list of epochs has a bad name")
             known.add((lacking[1], int(lacking[2])))
-        return Listed(epochs, {where: facts[0] for where, (facts, _) in epochs.items()}, frozenset(known))
+        return EpochList(epochs, {where: facts[0] for where, (facts, _) in epochs.items()}, frozenset(known))
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,17 +80,21 @@ class StatedEpoch:
     """0 if it is active."""
 
 
-class HeldEpochs:
+class EpochListings:
     """The custodians' answers to one question. ``known`` has lists that earlier answers brought, by digest."""
 
     def __init__(
-        self, quorum: Quorum, statements: Statements, attachments: Mapping[str, bytes], known: Mapping[str, Listed]
+        self,
+        quorum: Quorum,
+        statements: LedgerStatements,
+        attachments: Mapping[str, bytes],
+        known: Mapping[str, EpochList],
     ) -> None:
         self._quorum = quorum
         self._current = statements.current
         self._problems = dict(statements.problems)
         self._described: dict[str, custodian_pb2.DescribeResponse] = {}
-        self.lists: dict[str, Listed] = {}
+        self.lists: dict[str, EpochList] = {}
         self.list_of: dict[str, str] = {}
         """The digest of each custodian's list."""
         for name, statement in statements.valid.items():
@@ -98,7 +102,7 @@ class HeldEpochs:
             try:
                 described = custodian_pb2.DescribeResponse.FromString(_attached(attachments, statement.description))
                 if digest not in self.lists:
-                    self.lists[digest] = known.get(digest) or Listed.parse(_attached(attachments, digest))
+                    self.lists[digest] = known.get(digest) or EpochList.parse(_attached(attachments, digest))
             except (DecodeError, KeyquorumError):
                 self._problems[name] = "what it signed is missing or cannot be read"
             else:
@@ -218,13 +222,13 @@ class HeldEpochs:
         return self._quorum.is_qualified([name for name in names if name in self._current])
 
 
-async def held_epochs(connection: Connection, profile: Profile) -> HeldEpochs:
+async def held_epochs(connection: ClientConnection, profile: Profile) -> EpochListings:
     """Ask every custodian for its list. The roster must have a cluster id."""
-    reading = await Changes(connection, profile).status((), patient=True, outlook=False)
-    return await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+    reading = await ClusterChanges(connection, profile).status((), patient=True, outlook=False)
+    return await asyncio.to_thread(EpochListings, profile.quorum, reading.statements, reading.attachments, {})
 
 
-async def require_held(connection: Connection, profile: Profile, custodian: str, key_id: str, epoch: int) -> None:
+async def require_held(connection: ClientConnection, profile: Profile, custodian: str, key_id: str, epoch: int) -> None:
     """Raises ``STATE`` unless this custodian states now that it has its seeds of the epoch."""
     held = await held_epochs(connection, profile)
     listed = held.lists.get(held.list_of.get(custodian, ""))
@@ -236,14 +240,14 @@ async def require_held(connection: Connection, profile: Profile, custodian: str,
         )
 
 
-async def is_complete_and_active(connection: Connection, profile: Profile, claimed: Sequence[KeyRecord]) -> bool:
+async def is_complete_and_active(connection: ClientConnection, profile: Profile, claimed: Sequence[KeyRecord]) -> bool:
     """Whether one quorum confirms the coordinator's list of keys exactly as it is. If not, ask all custodians."""
     reading = await lists_if_active(connection, profile, claimed)
     if reading is None:
         return False
 
     def completed() -> tuple[KeyRecord, ...]:
-        return HeldEpochs(profile.quorum, reading.statements, reading.attachments, {}).with_hidden(claimed)
+        return EpochListings(profile.quorum, reading.statements, reading.attachments, {}).with_hidden(claimed)
 
     try:
         return await asyncio.to_thread(completed) == tuple(claimed)
@@ -251,7 +255,7 @@ async def is_complete_and_active(connection: Connection, profile: Profile, claim
         return False
 
 
-async def all_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
+async def all_epochs(connection: ClientConnection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
     """All epochs of a key, the newest first, also those that the coordinator leaves out. Raises ``NO_QUORUM``."""
     listed = await list_epochs(connection, profile, key_id)
     return await protocol_of(profile.roster).part(KeyLists)(connection, profile).complete_epochs(key_id, listed)
@@ -260,7 +264,7 @@ async def all_epochs(connection: Connection, profile: Profile, key_id: str) -> t
 class KeyLists:
     """Adds to the coordinator's lists what it has left out. The methods raise ``NO_QUORUM``."""
 
-    def __init__(self, connection: Connection, profile: Profile) -> None:
+    def __init__(self, connection: ClientConnection, profile: Profile) -> None:
         self._connection = connection
         self._profile = profile
 

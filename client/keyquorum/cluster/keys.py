@@ -11,18 +11,18 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.changes import Changes, Reading
-from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.files.marks import Mark
+from keyquorum.cluster.changes import ClusterChanges, Reading
+from keyquorum.cluster.connection import ClientConnection
+from keyquorum.cluster.files.marks import VerifiedFact
 from keyquorum.cluster.profile import Profile
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.certified import read_certificate, verify_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
-from keyquorum_core.changes.real_epochs import ClaimedEpoch, has_erased, same_committee
-from keyquorum_core.changes.statement import MAX_ASKED, Statement
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch, has_erased, same_committee
+from keyquorum_core.changes.statement import MAX_ASKED, LedgerStatement
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -33,7 +33,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, to_verify
 
 if TYPE_CHECKING:
     from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -197,7 +197,7 @@ class KeyStates:
     def __init__(self, profile: Profile) -> None:
         self._profile = profile
 
-    def as_stated(self, found: KeyRecord, statements: Statements) -> tuple[KeyRecord, bool]:
+    def as_stated(self, found: KeyRecord, statements: LedgerStatements) -> tuple[KeyRecord, bool]:
         """The record with the state that a quorum states, and whether it is the key's newest epoch."""
         return _as_stated(found, statements, self._profile)
 
@@ -209,7 +209,7 @@ class KeyStates:
         """Whether the present custodians must vouch for the epoch, because it has another committee or rule."""
         return known.quorum != self._profile.quorum
 
-    async def of_present_committee(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord | None:
+    async def of_present_committee(self, connection: ClientConnection, key_id: str, epoch: int) -> KeyRecord | None:
         """The epoch, if the present committee has made it. No custodian is asked, so its state is not verified."""
         profile = self._profile
         claimed = to_verify(await fetch_key(connection, profile, key_id, epoch))
@@ -217,7 +217,7 @@ class KeyStates:
         return claimed if same_committee(profile.roster_of(claimed.roster_digest), profile.roster) else None
 
     async def with_newest(
-        self, connection: Connection, key_id: str, listed: Sequence[KeyRecord]
+        self, connection: ClientConnection, key_id: str, listed: Sequence[KeyRecord]
     ) -> tuple[KeyRecord, ...]:
         """These epochs of a key, and its newest. The coordinator could answer with the list from before a rotation."""
         if any(each.state in ("active", UNCONFIRMED) for each in listed):
@@ -279,7 +279,7 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
     """
     unverified, certificate = read_certificate(envelope)
     roster = profile.roster_of(certificate.plan.roster_digest)
-    mark = Mark(profile.state_dir, b"certificate", roster.digest.encode(), hashlib.sha256(envelope).digest())
+    mark = VerifiedFact(profile.state_dir, b"certificate", roster.digest.encode(), hashlib.sha256(envelope).digest())
     if not mark.is_set():
         try:
             verify_certificate(unverified, certificate, roster)
@@ -297,7 +297,7 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
 
 
 async def get_key(
-    connection: Connection, profile: Profile, key_id: str, epoch: int | None = None, *, quorum_first: bool = False
+    connection: ClientConnection, profile: Profile, key_id: str, epoch: int | None = None, *, quorum_first: bool = False
 ) -> KeyRecord:
     """One epoch of a key, by default the newest, as a quorum of custodians states it.
 
@@ -326,7 +326,7 @@ async def get_key(
             return found
 
 
-async def get_confirmed(connection: Connection, profile: Profile, key_id: str) -> KeyRecord:
+async def get_confirmed(connection: ClientConnection, profile: Profile, key_id: str) -> KeyRecord:
     """The newest epoch, for new data. Raises as :func:`get_key` and :meth:`KeyRecord.require_confirmed`."""
     found = await get_key(connection, profile, key_id)
     for pause in _IMPORT_PAUSES:
@@ -340,13 +340,13 @@ async def get_confirmed(connection: Connection, profile: Profile, key_id: str) -
 
 
 async def _ask(
-    connection: Connection, profile: Profile, records: Sequence[KeyRecord], *, quorum_only: bool = False
-) -> Statements:
+    connection: ClientConnection, profile: Profile, records: Sequence[KeyRecord], *, quorum_only: bool = False
+) -> LedgerStatements:
     return await _changes(connection, profile).about_keys(*_asked(records, profile), quorum_only=quorum_only)
 
 
-def _changes(connection: Connection, profile: Profile) -> Changes:
-    return protocol_of(profile.roster).part(Changes)(connection, profile)
+def _changes(connection: ClientConnection, profile: Profile) -> ClusterChanges:
+    return protocol_of(profile.roster).part(ClusterChanges)(connection, profile)
 
 
 def _asked(records: Sequence[KeyRecord], profile: Profile) -> tuple[list[Topic], list[str], list[str]]:
@@ -369,14 +369,16 @@ def _seem_usual(records: Sequence[KeyRecord], profile: Profile) -> bool:
     return all(each.state == "active" and not may_be_older(each, profile) for each in records)
 
 
-def _are_active(records: Sequence[KeyRecord], statements: Statements, profile: Profile) -> bool:
+def _are_active(records: Sequence[KeyRecord], statements: LedgerStatements, profile: Profile) -> bool:
     try:
         return all(_as_stated(each, statements, profile)[0].state == "active" for each in records)
     except KeyquorumError:
         return False
 
 
-async def lists_if_active(connection: Connection, profile: Profile, records: Sequence[KeyRecord]) -> Reading | None:
+async def lists_if_active(
+    connection: ClientConnection, profile: Profile, records: Sequence[KeyRecord]
+) -> Reading | None:
     """The lists of epochs of a quorum, if it also states that these epochs are active. If None, ask all custodians."""
     if not _seem_usual(records, profile):
         return None
@@ -384,7 +386,9 @@ async def lists_if_active(connection: Connection, profile: Profile, records: Seq
     return reading if _are_active(records, reading.statements, profile) else None
 
 
-async def all_as_stated(connection: Connection, profile: Profile, found: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
+async def all_as_stated(
+    connection: ClientConnection, profile: Profile, found: Sequence[KeyRecord]
+) -> tuple[KeyRecord, ...]:
     """The records with the states that a quorum states. Raises as :func:`get_key`."""
     stated, step = [], MAX_ASKED // (3 if any(may_be_older(each, profile) for each in found) else 2)
     for first in range(0, len(found), step):
@@ -398,8 +402,8 @@ async def all_as_stated(connection: Connection, profile: Profile, found: Sequenc
     return tuple(stated)
 
 
-def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tuple[KeyRecord, bool]:
-    def quorum_says(holds: Callable[[Statement], bool]) -> bool:
+def _as_stated(found: KeyRecord, statements: LedgerStatements, profile: Profile) -> tuple[KeyRecord, bool]:
+    def quorum_says(holds: Callable[[LedgerStatement], bool]) -> bool:
         return profile.quorum.is_qualified([name for name, each in statements.current.items() if holds(each)])
 
     with suppress(KeyquorumError):  # first, because the coordinator can withhold the next certificate
@@ -436,13 +440,13 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     return replace(found, state=newest if is_newest else "retired"), is_newest
 
 
-def require_real(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum, *, may_be_older: bool) -> str:
+def require_real(claimed: UnverifiedEpoch, statements: LedgerStatements, quorum: Quorum, *, may_be_older: bool) -> str:
     """Raise ``EPOCH`` or ``NO_QUORUM`` unless the present ``quorum`` confirms an epoch's certificate.
 
     Returns :func:`imported_newest` for an epoch from before the ledger's say, and otherwise an empty string.
     """
     current, key_id = statements.current, claimed.key_id
-    real, imported = claimed.is_decided(current, quorum), ""
+    real, imported = claimed.is_committed(current, quorum), ""
     if not real and may_be_older:
         entered, imported = statements.newest(key_topic(key_id)).digest, imported_newest(statements, key_id)
         # A quorum of an earlier roster could invent a whole key.
@@ -459,12 +463,14 @@ def require_real(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum, 
     return imported
 
 
-async def require_not_erased(connection: Connection, profile: Profile, known: KeyRecord) -> None:
+async def require_not_erased(connection: ClientConnection, profile: Profile, known: KeyRecord) -> None:
     """Raise ``KEY_STATE`` or ``NO_QUORUM`` unless a quorum states now that the epoch is not erased."""
     _require_not_erased(known, await _ask(connection, profile, [known]))
 
 
-async def unproven(connection: Connection, profile: Profile, records: Sequence[KeyRecord]) -> dict[str, KeyquorumError]:
+async def unproven(
+    connection: ClientConnection, profile: Profile, records: Sequence[KeyRecord]
+) -> dict[str, KeyquorumError]:
     """By the certificate's digest, why no quorum states one of these epochs as real and not erased."""
     problems = {}
     for first in range(0, len(records), step := MAX_ASKED // 3):
@@ -477,26 +483,26 @@ async def unproven(connection: Connection, profile: Profile, records: Sequence[K
     return problems
 
 
-def _require_not_erased(known: KeyRecord, statements: Statements) -> None:
+def _require_not_erased(known: KeyRecord, statements: LedgerStatements) -> None:
     tag = epoch_topic(known.key_id, known.epoch).tag
     about = f"whether epoch {known.epoch} of key {known.key_id} is erased"
     if statements.agreed(about, lambda each: has_erased(each.topic(tag))) or known.state == "destroyed":
         raise RefusedError(Reason.KEY_STATE, f"key {known.key_id} epoch {known.epoch} was destroyed")
 
 
-def _is_gone(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum) -> bool:
+def _is_gone(claimed: UnverifiedEpoch, statements: LedgerStatements, quorum: Quorum) -> bool:
     """Whether a quorum knows this older epoch, and nobody has its seeds. Those who never had it prove nothing."""
     is_known = quorum.is_qualified(claimed.holders(statements.current))
     return is_known and not any(claimed.name in each.holds for each in statements.valid.values())
 
 
-def imported_newest(statements: Statements, key_id: str) -> str:
+def imported_newest(statements: LedgerStatements, key_id: str) -> str:
     """``NUMBER/DIGEST`` of the epoch that the ledger has imported as the key's newest, if any. Raises ``NO_QUORUM``."""
     imported = old_key(key_id).read(statements.newest(old_key(key_id)))
     return str(imported) if imported.certificate else ""
 
 
-def is_imported_as_newest(found: KeyRecord, statements: Statements, quorum: Quorum) -> bool:
+def is_imported_as_newest(found: KeyRecord, statements: LedgerStatements, quorum: Quorum) -> bool:
     """Whether a quorum states that a decided import has this epoch as the key's newest."""
     tag, held = old_key(found.key_id).tag, _claimed(found).held
     # In a fork, a thief of replaced keys can sign for the only honest custodian that has a later epoch.
@@ -504,8 +510,8 @@ def is_imported_as_newest(found: KeyRecord, statements: Statements, quorum: Quor
     return quorum.is_qualified(stating)
 
 
-def _claimed(found: KeyRecord) -> ClaimedEpoch:
-    return ClaimedEpoch(found.key_id, found.epoch, found.certificate_sha256)
+def _claimed(found: KeyRecord) -> UnverifiedEpoch:
+    return UnverifiedEpoch(found.key_id, found.epoch, found.certificate_sha256)
 
 
 def may_be_older(found: KeyRecord, profile: Profile) -> bool:
@@ -526,7 +532,7 @@ def note_predecessors(held: Iterable[KeyRecord], profile: Profile, stated_under:
         profile.note_end(key_id, epoch - 1, stated_under)
 
 
-def _not_newest(found: KeyRecord, statements: Statements) -> KeyquorumError:
+def _not_newest(found: KeyRecord, statements: LedgerStatements) -> KeyquorumError:
     topic = key_topic(found.key_id)
     if statements.newest(topic) != statements.decided(topic):
         return UnavailableError(
@@ -542,7 +548,7 @@ def _not_newest(found: KeyRecord, statements: Statements) -> KeyquorumError:
     )
 
 
-async def if_still_newest(connection: Connection, profile: Profile, known: KeyRecord) -> KeyRecord | None:
+async def if_still_newest(connection: ClientConnection, profile: Profile, known: KeyRecord) -> KeyRecord | None:
     """As :func:`get_key`, if the newest epoch is ``known``, whose certificate was verified. Otherwise None."""
     statements = await _ask(connection, profile, [known], quorum_only=True)
     try:
@@ -553,8 +559,8 @@ async def if_still_newest(connection: Connection, profile: Profile, known: KeyRe
 
 
 async def fetch_key(
-    connection: Connection, profile: Profile, key_id: str, epoch: int | None = None
-) -> Claimed[KeyRecord]:
+    connection: ClientConnection, profile: Profile, key_id: str, epoch: int | None = None
+) -> UnverifiedValue[KeyRecord]:
     """Fetch one epoch of a key, by default the one that the coordinator calls the newest. No custodian is asked.
 
     Raises :class:`StateError` (``UNKNOWN_KEY``, ``EPOCH``) if it does not exist, and :class:`RefusedError` if its
@@ -568,10 +574,10 @@ async def fetch_key(
         raise RefusedError(
             Reason.EPOCH, "the coordinator sent another epoch of the key", expected=epoch, actual=message.epoch
         )
-    return as_claimed(await _read(connection, profile, message))
+    return as_unverified(await _read(connection, profile, message))
 
 
-async def _read(connection: Connection, profile: Profile, message: pb.Key) -> KeyRecord:
+async def _read(connection: ClientConnection, profile: Profile, message: pb.Key) -> KeyRecord:
     """As :func:`record`. If the certificate does not verify, it may be of a roster that the profile must follow."""
     with suppress(KeyquorumError):
         return record(message, profile)
@@ -580,15 +586,15 @@ async def _read(connection: Connection, profile: Profile, message: pb.Key) -> Ke
     return record(message, profile)
 
 
-async def list_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
+async def list_epochs(connection: ClientConnection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
     """All epochs of a key, the newest first. Raises an error if any is invalid, or if no quorum confirms it."""
     found = await all_as_stated(connection, profile, to_verify(await fetch_epochs(connection, profile, key_id)))
     return await key_states(profile).with_newest(connection, key_id, found)
 
 
 async def fetch_epochs(
-    connection: Connection, profile: Profile, key_id: str, *, patient: bool = True
-) -> Claimed[tuple[KeyRecord, ...]]:
+    connection: ClientConnection, profile: Profile, key_id: str, *, patient: bool = True
+) -> UnverifiedValue[tuple[KeyRecord, ...]]:
     """As :func:`list_epochs`, but no custodian is asked."""
 
     async def page(last: KeyRecord | None) -> pb.ListKeysResponse:
@@ -598,15 +604,15 @@ async def fetch_epochs(
             _check_id(each, key_id)
         return message
 
-    return as_claimed(await _all_pages(connection, profile, page))
+    return as_unverified(await _all_pages(connection, profile, page))
 
 
-async def list_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
+async def list_keys(connection: ClientConnection, profile: Profile) -> tuple[KeyRecord, ...]:
     """The newest epoch of every key that the coordinator lists. Raises an error if any certificate is invalid."""
     return await all_as_stated(connection, profile, to_verify(await fetch_keys(connection, profile)))
 
 
-async def fetch_keys(connection: Connection, profile: Profile) -> Claimed[tuple[KeyRecord, ...]]:
+async def fetch_keys(connection: ClientConnection, profile: Profile) -> UnverifiedValue[tuple[KeyRecord, ...]]:
     """What the coordinator calls the newest epoch of every key. No custodian is asked. Raises an error if any
     certificate is invalid."""
 
@@ -614,11 +620,11 @@ async def fetch_keys(connection: Connection, profile: Profile) -> Claimed[tuple[
         request = pb.ListKeysRequest(after=last.key_id if last else "")
         return to_verify(await connection.unary(connection.keys.List, request))
 
-    return as_claimed(await _all_pages(connection, profile, page))
+    return as_unverified(await _all_pages(connection, profile, page))
 
 
 async def _all_pages(
-    connection: Connection, profile: Profile, page: Callable[[KeyRecord | None], Awaitable[pb.ListKeysResponse]]
+    connection: ClientConnection, profile: Profile, page: Callable[[KeyRecord | None], Awaitable[pb.ListKeysResponse]]
 ) -> tuple[KeyRecord, ...]:
     """Each page must bring a new certificate, so a coordinator cannot make the list endless."""
     found: dict[str, KeyRecord] = {}

@@ -18,8 +18,8 @@ _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-class Reader(Protocol):
-    """The part of :class:`keyquorum.cluster.changes.Changes` that reads topics."""
+class TopicReader(Protocol):
+    """The part of :class:`keyquorum.cluster.changes.ClusterChanges` that reads topics."""
 
     async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading: ...
 
@@ -46,12 +46,12 @@ class _LastReading:
 
 
 def from_one_reading(
-    function: Callable[Concatenate[Reader, _P], Awaitable[_T]],
-) -> Callable[Concatenate[Reader, _P], Coroutine[None, None, _T]]:
+    function: Callable[Concatenate[TopicReader, _P], Awaitable[_T]],
+) -> Callable[Concatenate[TopicReader, _P], Coroutine[None, None, _T]]:
     """When the function needs a new topic, ask for that and all earlier ones, and run it again. It must only read."""
 
     @wraps(function)
-    async def run(changes: Reader, /, *given: _P.args, **named: _P.kwargs) -> _T:
+    async def run(changes: TopicReader, /, *given: _P.args, **named: _P.kwargs) -> _T:
         if isinstance(changes, _LastReading):  # the caller begins again
             return await function(changes, *given, **named)
         last = _LastReading()

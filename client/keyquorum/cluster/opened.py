@@ -14,7 +14,7 @@ P = ParamSpec("P")
 T = TypeVar("T", bound=AbstractContextManager[Any])
 
 
-class Opened(Coroutine[Any, Any, T], Generic[T]):
+class ClosingCoroutine(Coroutine[Any, Any, T], Generic[T]):
     """A coroutine whose value is closed at the end of an ``async with`` block. Tasks can run it like any other."""
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
@@ -41,11 +41,11 @@ class Opened(Coroutine[Any, Any, T], Generic[T]):
         self._value.__exit__(*error)
 
 
-def opens(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opened[T]]:
+def opens(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, ClosingCoroutine[T]]:
     """Decorates an asynchronous method that returns something to close."""
 
     @functools.wraps(method)
-    def call(*given: P.args, **named: P.kwargs) -> Opened[T]:
-        return Opened(method(*given, **named))
+    def call(*given: P.args, **named: P.kwargs) -> ClosingCoroutine[T]:
+        return ClosingCoroutine(method(*given, **named))
 
     return call

@@ -43,7 +43,7 @@ from keyquorum.cluster.files.ended_epochs import EndedEpochs
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.deciding import is_deciding
+from keyquorum_core.deciding import is_commit_quorum
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
@@ -63,7 +63,7 @@ from keyquorum_runtime.tls.expiry import Expiry, own_expiry
 from keyquorum_runtime.tls.tls_files import CallerFiles, TlsFiles
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.workloads.workload import Workload
+    from keyquorum.cluster.workloads.workload import WorkloadIdentity
     from keyquorum_core.ceremony.make import EpochCertificate
 
 ACTS_FOR_VARIABLE = "KEYQUORUM_FOR"
@@ -81,7 +81,7 @@ class Principal:
     tls: TlsFiles
     actor: str = ""
     """The name in the key file and the certificate, if the caller acts for the owner ``name``."""
-    workload: Workload | None = None
+    workload: WorkloadIdentity | None = None
     """Set if the caller is a workload, which has no key file."""
 
     def stored_key(self) -> Path:
@@ -191,7 +191,7 @@ class Profile:
         while (before := self.earlier.get(roster.previous)) is not None:
             staying = {custodian.identity for custodian in roster.custodians}
             gone = [custodian.id for custodian in before.custodians if custodian.identity not in staying]
-            if gone and is_deciding(before.quorum_of(), gone):
+            if gone and is_commit_quorum(before.quorum_of(), gone):
                 return roster.digest
             roster = before
         return ""
@@ -451,10 +451,10 @@ def _earlier(roster: Roster, folder: Path) -> Mapping[str, Roster]:
 
 def _workload(section: Fields, file: Path, cluster: str, now: int) -> Principal:
     from keyquorum.cluster.workloads.settings import WorkloadSettings
-    from keyquorum.cluster.workloads.workload import Workload  # other profiles load without gRPC
+    from keyquorum.cluster.workloads.workload import WorkloadIdentity  # other profiles load without gRPC
 
     settings = WorkloadSettings.read(section, file.parent)
-    workload = Workload(settings, cluster, now)
+    workload = WorkloadIdentity(settings, cluster, now)
     return Principal("owner", settings.acts_for, file, workload.tls, settings.name, workload)
 
 

@@ -1,6 +1,6 @@
 """The one place that judges what became of a command's changes (docs/spec/changes.md, "What a command reports").
 
-A command puts each of its parts into one :class:`Report`. It does not judge them itself:
+A command puts each of its parts into one :class:`CommandReport`. It does not judge them itself:
 ``tests/unit/client/test_report.py`` finds code that does.
 """
 
@@ -15,18 +15,18 @@ from enum import IntEnum
 from types import TracebackType
 from typing import Final, Self
 
-from keyquorum.cluster.changes import Changes, Reading
+from keyquorum.cluster.changes import ClusterChanges, Reading
 from keyquorum_core.causes import grouped
-from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Outcome, Statements
+from keyquorum_core.changes.agreement import HELD_BACK, ChangeOutcome, Confirmation, LedgerStatements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.times import LAST_SECOND, utc
 
 _LOG = logging.getLogger("keyquorum")
-_STRENGTH: Final = (Outcome.FAILED, Outcome.UNKNOWN, Outcome.DECIDED, Outcome.IN_FORCE)
+_STRENGTH: Final = (ChangeOutcome.FAILED, ChangeOutcome.UNKNOWN, ChangeOutcome.DECIDED, ChangeOutcome.IN_FORCE)
 
 
-class Needs(IntEnum):
+class RequiredOutcome(IntEnum):
     """How far a change must have come for its command to succeed."""
 
     LEDGER = 1
@@ -37,12 +37,12 @@ class Needs(IntEnum):
     """It is in force at every custodian."""
 
     def is_met_by(self, found: Confirmation) -> bool:
-        reached = {Outcome.IN_FORCE: Needs.EVERYONE, Outcome.DECIDED: Needs.DECISION}
-        return self <= reached.get(found.outcome, Needs.LEDGER if found.applied else 0)
+        reached = {ChangeOutcome.IN_FORCE: RequiredOutcome.EVERYONE, ChangeOutcome.DECIDED: RequiredOutcome.DECISION}
+        return self <= reached.get(found.outcome, RequiredOutcome.LEDGER if found.applied else 0)
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class CommandChange:
     """One change of a command. ``what`` is the subject of a sentence about it."""
 
     what: str
@@ -50,14 +50,14 @@ class Part:
     error: KeyquorumError | None = None
     """Why the custodians' answer did not come, or why the change is void."""
 
-    def reached(self, needs: Needs) -> bool:
+    def reached(self, needs: RequiredOutcome) -> bool:
         """For a command whose next step depends on this part. Raises the part's error, if it has one."""
         if self.error is not None:
             raise self.error
         return needs.is_met_by(self.found)
 
 
-class Report:
+class CommandReport:
     """Collects the parts of one command, and reports the weakest when its ``with`` block ends.
 
     It raises ``reason``, with ``step`` as the next step, unless every part has what the command ``needs``. Otherwise it
@@ -65,9 +65,11 @@ class Report:
     whole effect through their place in the ledger. An exception of the block itself passes unchanged.
     """
 
-    def __init__(self, needs: Needs, step: str, *, warns: bool = True, reason: Reason = Reason.NO_QUORUM) -> None:
+    def __init__(
+        self, needs: RequiredOutcome, step: str, *, warns: bool = True, reason: Reason = Reason.NO_QUORUM
+    ) -> None:
         self._needs, self._step, self._warns, self._reason = needs, step, warns, reason
-        self._parts: dict[Hashable, Part] = {}
+        self._parts: dict[Hashable, CommandChange] = {}
         self._unchanged: list[Confirmation] = []
         self._entered = b""
 
@@ -86,7 +88,7 @@ class Report:
             if self._has_failed_partly(part):
                 message = f"a part of {message}. Other parts can be in force"
             raise UnavailableError(self._reason, message, next_step=self._step, details=details)
-        if self._warns and not Needs.EVERYONE.is_met_by(part.found):
+        if self._warns and not RequiredOutcome.EVERYONE.is_met_by(part.found):
             _LOG.warning("warning: %s %s%s", part.what, in_words(part.found), self._left_open())
 
     @property
@@ -97,34 +99,34 @@ class Report:
     @property
     def decided(self) -> bool:
         """Whether no fork can undo any part."""
-        return Needs.DECISION.is_met_by(self._weakest().found)
+        return RequiredOutcome.DECISION.is_met_by(self._weakest().found)
 
     @property
-    def last_decided(self) -> str:
+    def last_committed(self) -> str:
         """The digest of the part that was entered last. Empty unless all parts are decided."""
         from keyquorum_core.changes.rules import name_of
 
         return name_of(self._entered).digest if self._entered and self.decided else ""
 
-    def require(self, needs: Needs, step: str) -> None:
+    def require(self, needs: RequiredOutcome, step: str) -> None:
         """The command has found that it needs more."""
         if needs > self._needs:
             self._needs, self._step = needs, step
 
     async def enter(
-        self, changes: Changes, content: bytes, what: str, *, restricts: bool = False, topic: Topic | None = None
-    ) -> Part:
+        self, changes: ClusterChanges, content: bytes, what: str, *, restricts: bool = False, topic: Topic | None = None
+    ) -> CommandChange:
         """Have a signed change entered. An error becomes its outcome, so that the command goes on with the next part.
 
         A change that holds the whole value of a ``topic`` takes the place of an earlier part about that topic."""
         self._entered = content
         try:
-            return self._add(Part(what, await changes.enter(content, restricts=restricts)), topic)
+            return self._add(CommandChange(what, await changes.enter(content, restricts=restricts)), topic)
         except KeyquorumError as error:
-            return self._add(Part(what, not_known("no answer", error.message), error), topic)
+            return self._add(CommandChange(what, not_known("no answer", error.message), error), topic)
 
     async def enter_as_newest(
-        self, changes: Changes, content: bytes, what: str, topic: Topic, *, restricts: bool = False
+        self, changes: ClusterChanges, content: bytes, what: str, topic: Topic, *, restricts: bool = False
     ) -> Reading:
         """For a command whose only part is this change, which must be the newest of its topic. Raises its error."""
         digest, reading = await changes.hand_in(content, [topic], restricts=restricts)
@@ -132,16 +134,22 @@ class Report:
         return reading
 
     def take(
-        self, statements: Statements, digest: str, what: str, *, restricts: bool = False, topic: Topic | None = None
-    ) -> Part:
+        self,
+        statements: LedgerStatements,
+        digest: str,
+        what: str,
+        *,
+        restricts: bool = False,
+        topic: Topic | None = None,
+    ) -> CommandChange:
         """A part that this command did not enter: someone else did.
 
         The question must have ``digest`` and ``topic``. With a ``topic``, no custodian may know a later change."""
         judge = statements.confirmation if topic is None else statements.confirmation_as_newest
-        return self._add(Part(what, judge(digest, restricts=restricts)), topic)
+        return self._add(CommandChange(what, judge(digest, restricts=restricts)), topic)
 
     async def unchanged(
-        self, changes: Changes, topic: Topic, digest: str, what: str, *, restricts: bool = False
+        self, changes: ClusterChanges, topic: Topic, digest: str, what: str, *, restricts: bool = False
     ) -> None:
         """A part with nothing to change, because a quorum has stated ``digest`` as the newest change, or none.
 
@@ -151,7 +159,7 @@ class Report:
             if digest:
                 part = self.take(statements, digest, what, restricts=restricts, topic=topic)
             else:
-                part = self._add(Part(what, statements.absence(topic)), topic)
+                part = self._add(CommandChange(what, statements.absence(topic)), topic)
             self._unchanged.append(part.found)
 
     @contextmanager
@@ -160,39 +168,43 @@ class Report:
         try:
             yield
         except KeyquorumError as error:
-            self._add(Part("a part", not_known("no answer", error.message), error), None)
+            self._add(CommandChange("a part", not_known("no answer", error.message), error), None)
 
     @contextmanager
-    def explaining(self, part: Part) -> Iterator[None]:
+    def explaining(self, part: CommandChange) -> Iterator[None]:
         """For finding out why a part falls short. An error of this block is reported in place of its outcome."""
         try:
             yield
         except KeyquorumError as error:
             key = next(key for key, each in self._parts.items() if each is part)
-            self._parts[key] = Part(part.what, not_known("no answer", error.message), error)
+            self._parts[key] = CommandChange(part.what, not_known("no answer", error.message), error)
 
-    def _has_failed_partly(self, part: Part) -> bool:
+    def _has_failed_partly(self, part: CommandChange) -> bool:
         # Several parts can have one subject. The coordinator could enter one of them, and let another one fail.
         outcomes = {each.found.outcome for each in self._parts.values() if each.what == part.what}
-        return Outcome.FAILED in outcomes and len(outcomes) > 1
+        return ChangeOutcome.FAILED in outcomes and len(outcomes) > 1
 
     def _left_open(self) -> str:
         # A stale quorum could hide a change. Where the command has entered nothing, no date ends that one.
         return left_open(weakest(*self._unchanged)) if self._unchanged else ""
 
-    def _add(self, part: Part, topic: Topic | None) -> Part:
+    def _add(self, part: CommandChange, topic: Topic | None) -> CommandChange:
         key = object() if topic is None else topic.tag
         earlier = self._parts.get(key)
         # The coordinator could enter one attempt in secret, and let the next one fail.
-        if part.found.outcome is Outcome.FAILED and earlier is not None and earlier.found.outcome is Outcome.UNKNOWN:
-            part = replace(part, found=replace(part.found, outcome=Outcome.UNKNOWN))
+        if (
+            part.found.outcome is ChangeOutcome.FAILED
+            and earlier is not None
+            and earlier.found.outcome is ChangeOutcome.UNKNOWN
+        ):
+            part = replace(part, found=replace(part.found, outcome=ChangeOutcome.UNKNOWN))
         self._parts[key] = part
         return part
 
-    def _weakest(self) -> Part:
+    def _weakest(self) -> CommandChange:
         # A stale quorum could make a command believe that there is nothing to do.
         if not self._parts:
-            return Part("the command's change", not_known("custodians", "they were not asked"))
+            return CommandChange("the command's change", not_known("custodians", "they were not asked"))
         part = min(self._parts.values(), key=lambda each: _strength(each.found))
         if part.error is not None:
             return part
@@ -204,8 +216,8 @@ class PartsReader:
     """Reads what decides which further parts a command has. If the report is going to say that they are decided, a
     reading has every change that was decided before the command began."""
 
-    report: Report
-    changes: Changes
+    report: CommandReport
+    changes: ClusterChanges
     entering: asyncio.Task[None] | None = None
     """The first part, if the command reads meanwhile."""
 
@@ -216,7 +228,7 @@ class PartsReader:
         if self.entering is not None:
             await asyncio.wait([self.entering])
         # A stale quorum could hide a transfer, and so the identity under which a right goes on.
-        if digest := self.report.last_decided:
+        if digest := self.report.last_committed:
             with self.report.attempt():
                 reading = await self.changes.after(digest).read(topics, contents=contents)
         return reading
@@ -227,7 +239,7 @@ class WarningReader:
     """For a command that enters nothing, and relies on what the ledger lacks. A stale quorum could hide ``what``, so
     this warns once unless all custodians agree on every reading."""
 
-    changes: Changes
+    changes: ClusterChanges
     what: str
     _has_warned: bool = False
 
@@ -242,7 +254,7 @@ class WarningReader:
         return reading
 
 
-def _is_unanimous(statements: Statements) -> bool:
+def _is_unanimous(statements: LedgerStatements) -> bool:
     answers = {tuple(one.newest for one in each.topics) for each in statements.valid.values()}
     return not statements.problems and len(answers) <= 1
 
@@ -258,19 +270,19 @@ def _strength(found: Confirmation) -> tuple[int, bool, int]:
     return _STRENGTH.index(found.outcome), found.applied, -found.everywhere_by
 
 
-def newest_outcome(statements: Statements, digest: str, *, restricts: bool = False) -> Confirmation:
+def newest_outcome(statements: LedgerStatements, digest: str, *, restricts: bool = False) -> Confirmation:
     """For a command that only shows whether a document is the one in force. The question must have its topic."""
     return statements.confirmation_as_newest(digest, restricts=restricts)
 
 
-def absence_outcome(statements: Statements, topic: Topic) -> Confirmation:
+def absence_outcome(statements: LedgerStatements, topic: Topic) -> Confirmation:
     """As :func:`newest_outcome`, for a topic in which a quorum has stated no change."""
     return statements.absence(topic)
 
 
 def not_known(who: str, why: str) -> Confirmation:
     """The outcome of a change about which there are no statements."""
-    return Confirmation(Outcome.UNKNOWN, {who: why})
+    return Confirmation(ChangeOutcome.UNKNOWN, {who: why})
 
 
 def left_open(found: Confirmation) -> str:
@@ -284,16 +296,16 @@ def left_open(found: Confirmation) -> str:
 def in_words(found: Confirmation) -> str:
     """What became of a change, as the end of a sentence about it."""
     missing = "; ".join(f"{', '.join(names)}: {why}" for names, why in grouped(found.missing))
-    if found.outcome is Outcome.IN_FORCE:
+    if found.outcome is ChangeOutcome.IN_FORCE:
         return "is in force now"
-    if found.outcome is Outcome.DECIDED:
+    if found.outcome is ChangeOutcome.DECIDED:
         date = f"{utc(min(found.everywhere_by, LAST_SECOND))} UTC"
         where = f"everywhere by {date}"
         # No date binds an admin, and a custodian with its own `policy_signers` never uses the operators' policy.
         if HELD_BACK in found.missing.values():
             where = f"by {date} where no admin holds it back,"
         return f"is committed, and in force {where} if all have the same `max_decision_age` ({missing})"
-    if found.outcome is Outcome.FAILED:
+    if found.outcome is ChangeOutcome.FAILED:
         return "has failed: it did not enter the ledger in time"
     if found.applied:
         return f"is in the ledger, but not committed yet ({missing})"

@@ -13,8 +13,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar
 
 from keyquorum.cluster import keys as keyring
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection, WaitForApprovals
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection, WaitForApprovals
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.profile import Principal, Profile
 from keyquorum.cluster.recipients import Recipients
@@ -31,7 +31,7 @@ from keyquorum_runtime.rpc.claimed import ignored
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord, MadeFor
     from keyquorum_core.crypto.keywrap import LoadedKeys
-    from keyquorum_core.job.candidates import Candidate
+    from keyquorum_core.job.candidates import CandidateKey
     from keyquorum_core.job.manifest import Manifest
     from keyquorum_core.release.answers import Answers
     from keyquorum_core.release.job_binding import JobBinding
@@ -44,7 +44,7 @@ _LOOK_SECONDS = 300  # between two questions that only look for a newer roster
 _TEAM_SECONDS = 60  # between two questions about the team's identity, which a transfer changes
 
 
-class ChangedError(StateError):
+class ClusterChangedError(StateError):
     """The custodians or the epoch have changed during a call. It has sent no new data, so it can begin again."""
 
 
@@ -79,7 +79,7 @@ class Session:
         self.approvals: WaitForApprovals | None = None
         self.clock = clock
         self._looked = clock()
-        self._connections: dict[str, Connection] = {}
+        self._connections: dict[str, ClientConnection] = {}
         self._unlocked: dict[str, LoadedKeys] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._locks: dict[str, asyncio.Semaphore] = {}
@@ -163,20 +163,20 @@ class Session:
         other._unlocked["owner"] = owner
         return other
 
-    def connection(self, role: str | None = None) -> Connection:
+    def connection(self, role: str | None = None) -> ClientConnection:
         """The connection of ``role``: by default the owner's, if the profile has one."""
         self.pinned.follow_file()
         self._follow_loop()
         role = role or ("owner" if self.profile.owner is not None else "operator")
         if role not in self._connections:
-            self._connections[role] = Connection(self.profile, self.profile.principal(role).tls, clock=self.clock)
+            self._connections[role] = ClientConnection(self.profile, self.profile.principal(role).tls, clock=self.clock)
             self._connections[role].approvals = self.approvals
         return self._connections[role]
 
-    def changes(self, role: str | None = None) -> Changes:
+    def changes(self, role: str | None = None) -> ClusterChanges:
         """The ledger's changes, for one step of an operation."""
         connection = self.connection(role)
-        return protocol_of(self.profile.roster).part(Changes)(connection, self.profile)
+        return protocol_of(self.profile.roster).part(ClusterChanges)(connection, self.profile)
 
     async def keep_up(self, key_id: str) -> None:
         """Follow the custodians' roster before a key request. With a known epoch, nothing else would.
@@ -221,16 +221,20 @@ class Session:
         return not real_epochs.same_committee(asked, self.profile.roster)
 
     def require_same_custodians(self, asked: Roster) -> None:
-        """Raise :class:`ChangedError` (``ROSTER``) if the profile now has other custodians or another rule."""
+        """Raise :class:`ClusterChangedError` (``ROSTER``) if the profile now has other custodians or another rule."""
         present = self.profile.roster
         if asked is not present and not real_epochs.same_committee(asked, present):
-            raise ChangedError(Reason.ROSTER, "the custodians or their rule have just changed", next_step="Try again.")
+            raise ClusterChangedError(
+                Reason.ROSTER, "the custodians or their rule have just changed", next_step="Try again."
+            )
 
     def require_not_ended(self, key_id: str, epoch: int) -> None:
         """Raise :class:`StateError` (``KEY_STATE``) if the profile has seen this epoch end."""
         # The coordinator could hold an answer until after a rotation, and use the epoch's stolen seeds.
         if self.profile.has_ended(key_id, epoch):
-            raise ChangedError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} has ended", next_step="Try again.")
+            raise ClusterChangedError(
+                Reason.KEY_STATE, f"epoch {epoch} of key {key_id} has ended", next_step="Try again."
+            )
 
     async def require_unchanged(self, asked: Roster, key_id: str, epoch: int) -> None:
         """The last check before new data depends on what this roster's custodians have said of an epoch.
@@ -306,7 +310,7 @@ class Session:
         certificates[record.certificate_sha256] = record
         return record
 
-    async def newest(self, connection: Connection, key_id: str, *, confirmed: bool = True) -> KeyRecord:
+    async def newest(self, connection: ClientConnection, key_id: str, *, confirmed: bool = True) -> KeyRecord:
         """The newest epoch of a key. Raises :class:`RefusedError` (``EPOCH``) if this session has seen a later one,
         and as :func:`~keyquorum.cluster.keys.get_confirmed` if it must be ``confirmed``."""
         certificates = self.certificates
@@ -323,7 +327,7 @@ class Session:
         certificates[record.certificate_sha256] = record
         return record
 
-    async def for_new_job(self, connection: Connection, key_id: str) -> KeyRecord:
+    async def for_new_job(self, connection: ClientConnection, key_id: str) -> KeyRecord:
         """As :meth:`newest`. If this session knows the epoch already, only the custodians are asked."""
         if (known := self.last_newest(key_id)) is not None:
             known = await keyring.if_still_newest(connection, self.profile, known)
@@ -337,7 +341,7 @@ class Session:
         known = max(records, key=lambda each: each.epoch, default=None)
         return known if known is not None and keyring.key_states(self.profile).may_still_be_newest(known) else None
 
-    async def certified(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord:
+    async def certified(self, connection: ClientConnection, key_id: str, epoch: int) -> KeyRecord:
         """One epoch with its verified certificate, which never changes and is cached. Raises :class:`StateError`
         (``EPOCH``) if there is no such epoch."""
         certificates, known = self.certificates, self._known(key_id, epoch)
@@ -368,7 +372,7 @@ class Session:
             await self.key(record.key_id)
             self.require_not_ended(record.key_id, record.epoch)
 
-    async def made_for(self, connection: Connection, key_id: str, epoch: int) -> MadeFor:
+    async def made_for(self, connection: ClientConnection, key_id: str, epoch: int) -> MadeFor:
         """The committee and quorum rule of an epoch's certificate. The current roster may have others."""
         record = self._known(key_id, epoch)
         # A result can be verified while custodians are away.
@@ -378,14 +382,14 @@ class Session:
         later = keyring.rosters_after(then, self.profile.roster, self.profile.earlier)
         return keyring.MadeFor(record.quorum, then, later=later)
 
-    async def committee_of(self, connection: Connection, manifest: Manifest) -> MadeFor:
+    async def committee_of(self, connection: ClientConnection, manifest: Manifest) -> MadeFor:
         """As :meth:`made_for`, for the receipts of a job. Only those of the present committee vouch for a delegate."""
         found = await self.made_for(connection, manifest.key_id, manifest.epoch)
         if not real_epochs.same_committee(found.roster, self.profile.roster):
             await self.require_known_signer(manifest)
         return found
 
-    async def verified(self, connection: Connection, manifest: Manifest, verify: Callable[..., T]) -> T:
+    async def verified(self, connection: ClientConnection, manifest: Manifest, verify: Callable[..., T]) -> T:
         """Call ``verify`` with ``roster``, ``made_for`` and ``now`` for this job.
 
         A job's proof is in the newest checkpoint, which the custodians of a later roster may have cosigned. So after
@@ -420,7 +424,7 @@ class Session:
         key_check: bytes | None = None,
         check_confirmed: bool = False,
         other_checks: Iterable[bytes] = (),
-        candidates: Sequence[Candidate] = (),
+        candidates: Sequence[CandidateKey] = (),
     ) -> Answers:
         """Collects the custodians' answers to the owner."""
         from keyquorum_core.release.answers import Answers

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.one_reading import Reader, from_one_reading
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.one_reading import TopicReader, from_one_reading
 from keyquorum_core.changes.statement import MAX_ASKED, TopicState
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
 
 
-async def team_identity(changes: Changes, name: str, me: PublicIdentity) -> PublicIdentity | None:
+async def team_identity(changes: ClusterChanges, name: str, me: PublicIdentity) -> PublicIdentity | None:
     """The identity of the owner ``name``, or None if ``me`` is its heir. Raises ``UNKNOWN_OWNER``, ``DELEGATION`` and
     ``NO_QUORUM``."""
     reading = await changes.about_owner(name)
@@ -48,7 +48,7 @@ class KnownDelegates:
         self._decided: set[Topic] = set()
         """Only these need no further question. A fork's delegate must not outlast the fork."""
 
-    async def learn(self, changes: Changes, manifests: Iterable[Manifest], me: PublicIdentity) -> None:
+    async def learn(self, changes: ClusterChanges, manifests: Iterable[Manifest], me: PublicIdentity) -> None:
         """Ask whether the owners of these manifests ever listed their delegates. Raises ``NO_QUORUM``."""
         others = [each for each in manifests if each.delegate is not None and each.signer != me]
         unknown = list({_mark(each) for each in others} - self._decided)
@@ -68,7 +68,7 @@ class KnownDelegates:
 
 
 @from_one_reading
-async def require_still_delegated(changes: Reader, manifest: Manifest, clock: Callable[[], float]) -> None:
+async def require_still_delegated(changes: TopicReader, manifest: Manifest, clock: Callable[[], float]) -> None:
     """Raises ``DELEGATION``, ``REVOKED`` or ``NO_QUORUM`` unless this manifest's delegate acts for its owner now."""
     from keyquorum_core.changes.delegations import delegations_topic, no_delegation
     from keyquorum_core.changes.owners import ended

@@ -17,17 +17,17 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.warned import collecting_warnings
 from keyquorum.console.approvals import ApprovalPages
 from keyquorum.console.background import unexpected
-from keyquorum.console.caller import Caller
-from keyquorum.console.followed_jobs import Following
+from keyquorum.console.caller import ConsoleUser
+from keyquorum.console.followed_jobs import FollowedJobs
 from keyquorum.console.grants import GrantPages
-from keyquorum.console.guard import Guard
+from keyquorum.console.guard import ConsoleGuard
 from keyquorum.console.holdings import HoldingPages
 from keyquorum.console.key_orders import KeyOrders
 from keyquorum.console.policy import PolicyPage
 from keyquorum.console.rendering import render
 from keyquorum.console.reports import Reports
 from keyquorum.console.signing import Signing
-from keyquorum.console.views import Views
+from keyquorum.console.views import ConsolePages
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_runtime.listeners.http_listener import HttpListener
@@ -49,8 +49,12 @@ async def serving(
     """Serve the console on 127.0.0.1 during the block. ``say`` gets lines for the terminal, with the secret link."""
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keyquorum-console-")))
-        caller, following = Caller(profile, passphrase), Following()
-        views, signing, reports = Views(caller, following), Signing(caller, say), Reports(caller, folder, log, ca)
+        caller, following = ConsoleUser(profile, passphrase), FollowedJobs()
+        views, signing, reports = (
+            ConsolePages(caller, following),
+            Signing(caller, say),
+            Reports(caller, folder, log, ca),
+        )
         grants = GrantPages(caller, say, log, ca)
         approvals = ApprovalPages(caller, say)
         holdings, orders = HoldingPages(caller), KeyOrders(caller, say)
@@ -97,7 +101,7 @@ async def serving(
             _view("audit", reports.audit, "POST"),
             _view("{other:path}", _missing),
         ]
-        guard = Guard(Router(public), Router(private), say)
+        guard = ConsoleGuard(Router(public), Router(private), say)
         listener = HttpListener(guard)
         stack.push_async_callback(listener.stop)
         guard.open(await listener.start(f"127.0.0.1:{port}"))

@@ -8,7 +8,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.console.caller import Caller
+from keyquorum.console.caller import ConsoleUser
 from keyquorum.console.rendering import render
 from keyquorum_core.errors import printable
 
@@ -16,7 +16,7 @@ from keyquorum_core.errors import printable
 class ApprovalPages:
     """``say`` gets a line before each use of the owner's key, because a failed call may have sent a signature."""
 
-    def __init__(self, caller: Caller, say: Callable[[str], None]) -> None:
+    def __init__(self, caller: ConsoleUser, say: Callable[[str], None]) -> None:
         self._caller, self._say = caller, say
 
     async def listing(self, request: Request) -> Response:

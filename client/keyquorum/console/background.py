@@ -13,7 +13,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 T = TypeVar("T")
 
 
-class Work(Generic[T]):
+class BackgroundWork(Generic[T]):
     """Starts ``run``. When it is no longer :attr:`running`, it has a ``result`` or an ``error``."""
 
     def __init__(self, run: Callable[[ProgressCallback], Awaitable[T]]) -> None:

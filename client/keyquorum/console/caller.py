@@ -11,7 +11,7 @@ from typing import Final
 
 from keyquorum.admin.inbox.joining import catch_up
 from keyquorum.aio import AsyncClient
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.files.keyfiles import PassphraseSource, passphrase_for
 from keyquorum.cluster.profile import load_profile
 from keyquorum.cluster.progress import silent
@@ -31,9 +31,9 @@ class ConsoleClient(AsyncClient):
         for each in filter(None, (self.profile.owner, self.profile.operator)):
             await self._session.unlocked(each.role)
 
-    def changes(self, role: str) -> Changes:
+    def changes(self, role: str) -> ClusterChanges:
         """Asks the custodians about the ledger's changes, as ``role``."""
-        return Changes(self._session.connection(role), self.profile)
+        return ClusterChanges(self._session.connection(role), self.profile)
 
     async def ending(self, job_id: str) -> Result:
         """The verified result of an ended job, also of a failed one. It is closed, and has no output files."""
@@ -45,7 +45,7 @@ class ConsoleClient(AsyncClient):
         return result
 
 
-class Caller:
+class ConsoleUser:
     """Provides a client for the profile at ``path``. It asks once for the passphrase of each key file."""
 
     def __init__(self, path: Path, passphrase: PassphraseSource) -> None:

@@ -20,7 +20,7 @@ _LOG_BYTES: Final = 256 << 10
 _COLOURS: Final = re.compile(r"\x1b\[[0-9;]*[mK]")
 
 
-class Followed:
+class FollowedJob:
     """One job, as far as it is known. ``skipped`` counts the bytes of the log that are no longer kept."""
 
     def __init__(self, client: ConsoleClient, job: Job) -> None:
@@ -70,15 +70,15 @@ class Followed:
         await asyncio.wait(self.tasks)
 
 
-class Following:
+class FollowedJobs:
     """The followed jobs."""
 
     def __init__(self) -> None:
-        self._jobs: dict[str, Followed] = {}
+        self._jobs: dict[str, FollowedJob] = {}
 
-    async def look(self, client: ConsoleClient, job: Job) -> Followed:
+    async def look(self, client: ConsoleClient, job: Job) -> FollowedJob:
         """Follow the job from now on. An error is returned once; the next call tries again."""
-        found = self._jobs[job.id] = self._jobs.pop(job.id) if job.id in self._jobs else Followed(client, job)
+        found = self._jobs[job.id] = self._jobs.pop(job.id) if job.id in self._jobs else FollowedJob(client, job)
         if len(self._jobs) > _JOBS:
             await self._jobs.pop(next(iter(self._jobs))).close()
         await asyncio.wait(found.tasks, timeout=3.0 if job.final else 0.2)

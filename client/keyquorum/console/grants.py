@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.console.caller import Caller
+from keyquorum.console.caller import ConsoleUser
 from keyquorum.console.holdings import listing
 from keyquorum.console.rendering import render
 from keyquorum_core.errors import printable
@@ -22,7 +22,7 @@ from keyquorum_core.errors import printable
 class GrantPages:
     """``say`` gets a line before each use of the owner's key, because a failed call may have sent a signature."""
 
-    def __init__(self, caller: Caller, say: Callable[[str], None], log: str | None, ca: Path | None) -> None:
+    def __init__(self, caller: ConsoleUser, say: Callable[[str], None], log: str | None, ca: Path | None) -> None:
         self._caller, self._say, self._log, self._ca = caller, say, log, ca
 
     async def listing(self, request: Request) -> Response:

@@ -26,7 +26,7 @@ _HEADERS: Final = {
 }
 
 
-class Guard:
+class ConsoleGuard:
     """Passes requests with the token to ``private``, and those without any to ``public``. ``say`` gets the links."""
 
     def __init__(self, public: ASGIApp, private: ASGIApp, say: Callable[[str], None]) -> None:

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.console.caller import Caller
+from keyquorum.console.caller import ConsoleUser
 from keyquorum.console.rendering import render
 from keyquorum_runtime.outlook.prospects import Prospect
 
@@ -23,7 +23,7 @@ _WORST_FIRST: Final = ("fails", "unknown", "works", "ended")
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class HoldingRow:
     """``record`` is None for another owner's entry. ``prospect`` is None if the custodians did not judge it."""
 
     id: str
@@ -39,34 +39,36 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class SearchListing:
     """The rows that fit the ``search``, the worst first. ``more`` counts those that are not shown."""
 
-    rows: list[Row]
+    rows: list[HoldingRow]
     more: int
     search: str
     judged: bool
     """Whether custodians judge at all. They do not under a roster that sets no minimum cluster version."""
 
 
-def listing(request: Request, status: ClusterStatus, kind: str, records: Mapping[str, tuple[str, object]]) -> Listing:
+def listing(
+    request: Request, status: ClusterStatus, kind: str, records: Mapping[str, tuple[str, object]]
+) -> SearchListing:
     """``records`` has the owner's own entries of this ``kind`` by id, each with its title."""
-    rows = {name: Row(name, title, record, None) for name, (title, record) in records.items()}
+    rows = {name: HoldingRow(name, title, record, None) for name, (title, record) in records.items()}
     for each in status.prospects:
         if each.kind == kind:
             title = f"{each.owner}/{each.name}" + (f" to {each.grantee}" if each.grantee else "")
-            rows[each.id] = Row(each.id, title, records.get(each.id, ("", None))[1], each)
+            rows[each.id] = HoldingRow(each.id, title, records.get(each.id, ("", None))[1], each)
     search = request.query_params.get("search", "").strip()
     words = search.casefold().split()
     found = [row for row in rows.values() if all(word in f"{row.title} {row.id}".casefold() for word in words)]
     found.sort(key=lambda row: row.rank)
-    return Listing(found[:_ROWS], len(found[_ROWS:]), search, status.verified)
+    return SearchListing(found[:_ROWS], len(found[_ROWS:]), search, status.verified)
 
 
 class HoldingPages:
     """One method for each page."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: ConsoleUser) -> None:
         self._caller = caller
 
     async def data_sets(self, request: Request) -> Response:

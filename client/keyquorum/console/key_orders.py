@@ -17,8 +17,8 @@ from keyquorum.cluster.arguments import seconds, wrong
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.warned import pass_on
-from keyquorum.console.background import Work
-from keyquorum.console.caller import Caller, ConsoleClient
+from keyquorum.console.background import BackgroundWork
+from keyquorum.console.caller import ConsoleClient, ConsoleUser
 from keyquorum.console.rendering import render
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
@@ -33,9 +33,9 @@ _LONGEST: Final = 1 << 40
 class KeyOrders:
     """``say`` gets a line before each use of the operator's key, because a failed call may have sent a signature."""
 
-    def __init__(self, caller: Caller, say: Callable[[str], None]) -> None:
+    def __init__(self, caller: ConsoleUser, say: Callable[[str], None]) -> None:
         self._caller, self._say = caller, say
-        self._orders: dict[tuple[str, str], Work[KeyRecord]] = {}
+        self._orders: dict[tuple[str, str], BackgroundWork[KeyRecord]] = {}
 
     async def _operator(self) -> ConsoleClient:
         client = await self._caller.client()
@@ -87,7 +87,7 @@ class KeyOrders:
         self._orders.pop((kind, key_id), None)
         for name in [name for name, each in self._orders.items() if not each.running][:-_KEPT]:
             del self._orders[name]
-        work = self._orders[kind, key_id] = Work(run)
+        work = self._orders[kind, key_id] = BackgroundWork(run)
         await work.wait(_PATIENCE)
         if work.error is not None:
             self._orders.pop((kind, key_id), None)

@@ -13,8 +13,8 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from keyquorum.cluster.changes import Changes
-from keyquorum.console.caller import Caller
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.console.caller import ConsoleUser
 from keyquorum.console.rendering import render
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.topics import Topic
@@ -26,7 +26,7 @@ _TOPICS: Final = (Topic(POLICY_KIND), Topic(POLICY_KIND, "coordinator"))
 
 
 @dataclass(frozen=True, slots=True)
-class _Decided:
+class _Committed:
     """A bundle that the ledger has decided."""
 
     document: Bulletin
@@ -36,7 +36,7 @@ class _Decided:
 class PolicyPage:
     """Only operators may read the ledger's bundles."""
 
-    def __init__(self, caller: Caller) -> None:
+    def __init__(self, caller: ConsoleUser) -> None:
         self._caller = caller
 
     async def show(self, request: Request) -> Response:
@@ -62,8 +62,8 @@ class PolicyPage:
         )
 
 
-async def _decided(changes: Changes) -> list[_Decided]:
+async def _decided(changes: ClusterChanges) -> list[_Committed]:
     reading = await changes.ask(_TOPICS, contents=True, warns=False)
     stated = [reading.statements.decided(topic) for topic in _TOPICS]
     documents = [peek_bulletin(reading.content(each)) for each in stated if each.digest]
-    return [_Decided(each, await asyncio.to_thread(PolicyBundle.read, each.body)) for each in documents]
+    return [_Committed(each, await asyncio.to_thread(PolicyBundle.read, each.body)) for each in documents]

@@ -19,14 +19,14 @@ from typing import Final, TypeVar
 from starlette.requests import Request
 from starlette.responses import FileResponse, PlainTextResponse, Response
 
-from keyquorum.admin.audit.report import Counted, Report, count, make_report
+from keyquorum.admin.audit.report import AuditReport, Counted, count, make_report
 from keyquorum.admin.operators import drill_page
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.cluster.arguments import seconds, wrong
 from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.progress import ProgressCallback
-from keyquorum.console.background import Work
-from keyquorum.console.caller import Caller
+from keyquorum.console.background import BackgroundWork
+from keyquorum.console.caller import ConsoleUser
 from keyquorum.console.rendering import render
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.disk.atomic import replace_file
@@ -64,12 +64,12 @@ class _Period:
 class Reports:
     """Makes reports in the private ``folder``, one audit at a time. ``log`` and ``ca`` are for :func:`open_source`."""
 
-    def __init__(self, caller: Caller, folder: Path, log: str | None, ca: Path | None) -> None:
+    def __init__(self, caller: ConsoleUser, folder: Path, log: str | None, ca: Path | None) -> None:
         self._caller, self._folder, self._log, self._ca = caller, folder, log, ca
         self._secret = secrets.token_urlsafe(32)
         self._files: dict[str, Path] = {}
-        self._audit: Work[Report] | None = None
-        self._activity: Work[Counted] | None = None
+        self._audit: BackgroundWork[AuditReport] | None = None
+        self._activity: BackgroundWork[Counted] | None = None
         self._audited = self._counted = _Period.of("30d")
         self._seen_at: float | None = None
 
@@ -108,7 +108,7 @@ class Reports:
         if request.method == "POST" and not (self._audit and self._audit.running):
             self._audited = period = _Period.of(request.query_params.get("period", "all"))
             make = partial(make_report, folder=self._folder, begin=period.begin, end=period.end)
-            self._audit = Work(partial(self._on_ledger, make))
+            self._audit = BackgroundWork(partial(self._on_ledger, make))
         return render("audit", work=self._audit, link=self._link, period=self._audited, periods=_PERIODS)
 
     async def activity(self, request: Request) -> Response:
@@ -116,7 +116,9 @@ class Reports:
         work, period = self._activity, self._counted
         if work is None or (not work.running and (request.method == "POST" or self._is_old())):
             self._counted = period = _Period.of(request.query_params.get("period", period.name))
-            self._activity = work = Work(partial(self._on_ledger, partial(count, begin=period.begin, end=period.end)))
+            self._activity = work = BackgroundWork(
+                partial(self._on_ledger, partial(count, begin=period.begin, end=period.end))
+            )
             self._seen_at = None
             await work.wait(_PATIENCE)
         # Only a result that someone has seen gets old. Otherwise a slow ledger would be read for ever.

@@ -16,8 +16,8 @@ from starlette.responses import Response
 
 from keyquorum.admin.inbox import Inbox, Item
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.report import Needs, in_words, left_open
-from keyquorum.console.caller import Caller
+from keyquorum.cluster.report import RequiredOutcome, in_words, left_open
+from keyquorum.console.caller import ConsoleUser
 from keyquorum.console.rendering import render
 
 _DECISION_SECONDS: Final = 10
@@ -36,7 +36,7 @@ class Signing:
     ``say`` gets a line before each use of the operator's key, because a signature may be sent even if the call fails.
     """
 
-    def __init__(self, caller: Caller, say: Callable[[str], None]) -> None:
+    def __init__(self, caller: ConsoleUser, say: Callable[[str], None]) -> None:
         self._caller, self._say = caller, say
 
     @cached_property
@@ -60,7 +60,9 @@ class Signing:
         complete = [each.digest for each in items if each.state == "complete"]
         found = await asyncio.to_thread(self._inbox.outcomes, complete, seconds) if complete else {}
         return {
-            digest: _Outcome(str(each.outcome), in_words(each) + left_open(each), Needs.EVERYONE.is_met_by(each))
+            digest: _Outcome(
+                str(each.outcome), in_words(each) + left_open(each), RequiredOutcome.EVERYONE.is_met_by(each)
+            )
             for digest, each in found.items()
         }
 

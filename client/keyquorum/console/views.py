@@ -11,8 +11,8 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from keyquorum.console.caller import Caller, ConsoleClient
-from keyquorum.console.followed_jobs import Following
+from keyquorum.console.caller import ConsoleClient, ConsoleUser
+from keyquorum.console.followed_jobs import FollowedJobs
 from keyquorum.console.rendering import render
 from keyquorum.jobs.job import Job
 from keyquorum_core.datasets.review import is_held
@@ -55,10 +55,10 @@ async def _recent_jobs(client: ConsoleClient, now: int) -> _RecentJobs | None:
     )
 
 
-class Views:
+class ConsolePages:
     """One method for each page."""
 
-    def __init__(self, caller: Caller, following: Following) -> None:
+    def __init__(self, caller: ConsoleUser, following: FollowedJobs) -> None:
         self._caller, self._following = caller, following
 
     async def menu(self, request: Request) -> Response:

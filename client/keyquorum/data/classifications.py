@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -14,12 +14,12 @@ from keyquorum_runtime.rpc.claimed import hint
 _LOG = logging.getLogger("keyquorum")
 
 
-async def check_classification(connection: Connection, classification: str) -> bool:
+async def check_classification(connection: ClientConnection, classification: str) -> bool:
     """Whether a quorum confirmed it. Raises ``POLICY``, with the valid choices, if no quorum knows it."""
     return (await _ask(connection, CheckClassificationRequest(classification=classification))).known
 
 
-async def check_header(connection: Connection, header: DataSetHeader) -> None:
+async def check_header(connection: ClientConnection, header: DataSetHeader) -> None:
     """Raises as :func:`check_classification`, and ``UNSEAL`` if no quorum can open the header. No key is released."""
     about = header.description
     request = CheckClassificationRequest(classification=about.classification, header=header.encoded)
@@ -31,7 +31,7 @@ async def check_header(connection: Connection, header: DataSetHeader) -> None:
         )
 
 
-async def _ask(connection: Connection, request: CheckClassificationRequest) -> CheckClassificationResponse:
+async def _ask(connection: ClientConnection, request: CheckClassificationRequest) -> CheckClassificationResponse:
     """This only finds mistakes and protects no key. So the cluster may be away, or of an earlier release."""
     try:
         return hint(await connection.unary(connection.cluster.CheckClassification, request, patient=False))
@@ -44,7 +44,7 @@ async def _ask(connection: Connection, request: CheckClassificationRequest) -> C
 async def check_with_profile(profile: Profile, classification: str) -> bool:
     """As :func:`check_classification`, over a connection of its own."""
     try:
-        connection = Connection(profile, profile.principal("owner").tls)
+        connection = ClientConnection(profile, profile.principal("owner").tls)
     except KeyquorumError:  # the profile has no owner, or no usable certificate; sealing needs neither
         return False
     try:

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol, cast
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading
 from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.progress import ProgressCallback, silent
-from keyquorum.cluster.session import ChangedError, Session
+from keyquorum.cluster.session import ClusterChangedError, Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats import sealed
-from keyquorum.data.formats.epochs import kept_epoch, warn_of_earlier_rule
+from keyquorum.data.formats.epochs import retained_epoch, warn_of_earlier_rule
 from keyquorum.data.sealed.file import is_sealed
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 class _Format(Protocol):
     """What the module of each format does with an existing file. ``found`` is the result of its ``read``."""
 
-    def read(self, opened: Source) -> DataFile: ...
+    def read(self, opened: ByteSource) -> DataFile: ...
 
     async def decrypt(
         self, session: Session, found: DataFile, source: DataSource, sink: DataSink, progress: ProgressCallback
@@ -68,7 +68,7 @@ async def encrypt(
     about = {"classification": classification, "export_control": export_control, "name": name}
 
     async def attempt() -> DataFile:
-        newest = await kept_epoch(session, key, None)
+        newest = await retained_epoch(session, key, None)
         await session.check_usable(newest)
         to = None if data_key else await sealed.sealing_key(session, newest)
         if to is None:
@@ -79,7 +79,7 @@ async def encrypt(
 
     try:
         return await attempt()
-    except ChangedError:  # the source is still unread
+    except ClusterChangedError:  # the source is still unread
         return await attempt()
 
 
@@ -105,7 +105,7 @@ async def _rewrap(session: Session, path: Path, to_epoch: int | None, progress: 
 
     as_mapping = await _own_mapping(session, path)
     found = as_mapping or (await _own_file(session, path))[1]
-    target = await kept_epoch(session, found.key_id, to_epoch)
+    target = await retained_epoch(session, found.key_id, to_epoch)
     if target.epoch == found.epoch:
         warn_of_earlier_rule(target, session.profile.quorum)
         return found

@@ -25,9 +25,9 @@ from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.delegations import delegations_topic
 from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
-from keyquorum_core.datasets.header import Description
+from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.encoding.names import KEY_ID, SHA256_HEX, check, within
-from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.data_file import read_preamble
 from keyquorum_core.job.data_notice import HEADER_PREFIX, MAX_FILES, content_file, has_kind
@@ -101,7 +101,7 @@ def _scan(path: Path, report: ProgressCallback) -> Scan:
     return Scan(replace(DataFile.under_data_key(preamble.header, 0), content_id=content_id), artifact.digest())
 
 
-def _is_whole(body: Source, about: Description, report: ProgressCallback) -> bool:
+def _is_whole(body: ByteSource, about: DataSetDescription, report: ProgressCallback) -> bool:
     buffer, digests = memoryview(bytearray(min(BLOCK_BYTES, about.body_size))), []
     for at in range(0, about.body_size, BLOCK_BYTES):
         digests.append(block_digest(buffer[: fill(body, buffer[: about.body_size - at])], about.block_hash))

@@ -28,7 +28,7 @@ from keyquorum.data.sealed.opening import open_header, rewrap_header
 from keyquorum_core.datasets.body import MAGIC, CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.derivation import Combination, DerivedKey
-from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
+from keyquorum_core.encoding.streams import ByteSink, ByteSource, fill, write_all
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, decrypt_stream, encrypt_stream, plaintext_size
 from keyquorum_core.job.data_file import (
@@ -281,7 +281,7 @@ def encrypt_by_content(key: DataKey, source: DataSource, sink: DataSink, progres
 class _Hashing:
     """Hashes what it writes, because a stream cannot be read again."""
 
-    def __init__(self, out: Sink) -> None:
+    def __init__(self, out: ByteSink) -> None:
         from blake3 import blake3
 
         self._out, self.hash = out, blake3()
@@ -296,7 +296,7 @@ def _counting(progress: ProgressCallback, stage: Stage, total: int) -> Callable[
     return lambda done: progress(Progress(stage, done, max(done, total) if total else 0))
 
 
-def remaining(source: Source) -> int:
+def remaining(source: ByteSource) -> int:
     """Bytes from the current position to the end of a regular file, or -1 if that is unknown."""
     try:
         found = os.fstat(source.fileno())  # type: ignore[attr-defined]

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, Self, TypeVar
 
-from keyquorum.cluster.changes import Changes, Reading, is_certain
-from keyquorum.cluster.heirs import givers, inherited_identities
-from keyquorum.cluster.one_reading import Reader
-from keyquorum.cluster.report import Needs, PartsReader, Report, WarningReader
+from keyquorum.cluster.changes import ClusterChanges, Reading, is_certain
+from keyquorum.cluster.heirs import inherited_identities, previous_owners
+from keyquorum.cluster.one_reading import TopicReader
+from keyquorum.cluster.report import CommandReport, PartsReader, RequiredOutcome, WarningReader
 from keyquorum.cluster.session import Session
 from keyquorum.data.meaning import (
     data_set_in,
@@ -22,7 +22,7 @@ from keyquorum.data.meaning import (
     require_undisputed,
 )
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_core.changes.agreement import Stated
+from keyquorum_core.changes.agreement import StatedChange
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.owners import (
@@ -55,15 +55,17 @@ _Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
 _Listed = TypeVar("_Listed", ListedGrant, ListedService, Delegation)
 
 
-def revocation_report() -> Report:
+def revocation_report() -> CommandReport:
     """The report of an owner's revocation, which every custodian must state."""
-    return Report(Needs.EVERYONE, "Custodians catch up by themselves. Revoke it again to see whether all have.")
+    return CommandReport(
+        RequiredOutcome.EVERYONE, "Custodians catch up by themselves. Revoke it again to see whether all have."
+    )
 
 
-class Listing:
+class DataSetChanges:
     """Signs and enters the changes of one owner. Methods raise ``NO_QUORUM`` if the outcome is not known."""
 
-    def __init__(self, session: Session, changes: Changes, owner: LoadedKeys) -> None:
+    def __init__(self, session: Session, changes: ClusterChanges, owner: LoadedKeys) -> None:
         self._session = session
         self._changes = changes
         self._owner = owner
@@ -151,24 +153,26 @@ class Listing:
 
         Returns whether the owner has inherited it already. Only :meth:`remove` ends its grants then."""
         what = f"the removal of {header.description.name}"
-        with Report(Needs.DECISION, _WHEN_DECIDED) as report:
+        with CommandReport(RequiredOutcome.DECISION, _WHEN_DECIDED) as report:
             inherited = await self._withdraw_ids(report, [removal_id(header.digest)], what)
         return header.description.owner_identity in inherited
 
-    async def _remove_elsewhere(self, report: Report, sent: DataSetValue, what: str) -> bool:
+    async def _remove_elsewhere(self, report: CommandReport, sent: DataSetValue, what: str) -> bool:
         """After a transfer, the coordinator could send what has this name under another of the owner's identities.
 
         Returns whether the owner has others."""
         identities = [self._owner.owner_identity]
         with report.attempt():
             # Also an earlier heir that has lost the owner's name: its value would dispute this name for good.
-            identities += await givers(PartsReader(report, self._changes), self._owner.name, self._owner.owner_identity)
+            identities += await previous_owners(
+                PartsReader(report, self._changes), self._owner.name, self._owner.owner_identity
+            )
         for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
             with report.attempt():
                 await self._remove_under(report, other, what)
         return len(identities) > 1
 
-    async def _remove_under(self, report: Report, empty: DataSetValue, what: str) -> None:
+    async def _remove_under(self, report: CommandReport, empty: DataSetValue, what: str) -> None:
         """A name that means nothing is removed too, because the coordinator could withhold a push."""
         # A member cannot sign under an inherited identity.
         if self._owner.delegate is not None:
@@ -215,7 +219,7 @@ class Listing:
         with ledger_report() as report:
             # In a fork without this change, custodians would take such a grant for one of release 0.2.
             if not grant.listed:
-                report.require(Needs.DECISION, "Repeat the command when the missing custodians are back.")
+                report.require(RequiredOutcome.DECISION, "Repeat the command when the missing custodians are back.")
             await self._update(report, sent, change, f"grant {grant.id}", [*marks, latest], adds=grant.id)
         return report.decided, (*ending, *outdated)
 
@@ -253,13 +257,13 @@ class Listing:
                 ]
         return found
 
-    async def end(self, report: Report, ids: Iterable[str], what: str) -> None:
+    async def end(self, report: CommandReport, ids: Iterable[str], what: str) -> None:
         """Withdraw grants or services by their ids."""
         await self._withdraw_ids(report, ids, f"the revocation of {what}")
 
     # -- small secrets -------------------------------------------------------------------------------------------------
 
-    async def oldest(self, report: Report, key_id: str, name: str, epoch: int) -> None:
+    async def oldest(self, report: CommandReport, key_id: str, name: str, epoch: int) -> None:
         """Set the oldest epoch that may decrypt."""
         empty = CipherValue(owner=self._owner.name, identity=self._owner.identity.public, key_id=key_id, name=name)
         await self._update(report, empty, lambda value, _: replace(value, oldest=epoch), f"the oldest epoch of {name}")
@@ -317,10 +321,12 @@ class Listing:
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=step)
         return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
-    async def _inherited(self, reader: Reader | None = None) -> list[PublicIdentity]:
+    async def _inherited(self, reader: TopicReader | None = None) -> list[PublicIdentity]:
         return await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
 
-    async def _inherited_for(self, report: Report, entering: asyncio.Task[None] | None = None) -> list[PublicIdentity]:
+    async def _inherited_for(
+        self, report: CommandReport, entering: asyncio.Task[None] | None = None
+    ) -> list[PublicIdentity]:
         """If they cannot be read, the report has that error, and the command goes on without them."""
         found = list[PublicIdentity]()
         with report.attempt():
@@ -351,7 +357,7 @@ class Listing:
 
     async def _update(
         self,
-        report: Report,
+        report: CommandReport,
         empty: _Value,
         change: Callable[[_Value, Reading], _Value | None],
         what: str,
@@ -367,7 +373,7 @@ class Listing:
         ``adds`` is the id that it lists. Raises ``REVOKED`` if that has ended."""
         ends: list[Topic] = [ended(empty.identity, adds)] if adds else []
         async with self._session.connection("owner").changing:
-            topic, last = empty.topic, list[Stated]()
+            topic, last = empty.topic, list[StatedChange]()
             for attempt in range(_ATTEMPTS):
                 reading = await self._changes.read([topic, *marks, *ends], contents=True)
                 newest = reading.statements.newest(topic).digest
@@ -381,7 +387,7 @@ class Listing:
                 if (value := change(before, reading)) is None:
                     # The command may be repeated because the end of some grants was not confirmed.
                     if self._fork_could_keep_grants(empty, before, reading):
-                        report.require(Needs.DECISION, _WHEN_DECIDED)
+                        report.require(RequiredOutcome.DECISION, _WHEN_DECIDED)
                     # A member cannot sign under an inherited identity.
                     is_foreign = self._owner.delegate is not None and before.identity != self._owner.owner_identity
                     if not restricts or (is_foreign and before.ids):
@@ -390,19 +396,19 @@ class Listing:
                     # The quorum could be stale, and the coordinator could enter a change that it has withheld.
                     value = before
                 # A fork could keep the grants alive at a custodian that has not confirmed their end.
-                if restricts and _ends_grants(before, value):
-                    report.require(Needs.DECISION, _WHEN_DECIDED)
+                if restricts and _revokes_grants(before, value):
+                    report.require(RequiredOutcome.DECISION, _WHEN_DECIDED)
                 last, now = found, int(self._session.clock())
                 # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
                 last_moment = max(now, reading.statements.reached(lambda each: each.ledger_time)) + PATIENCE
                 content = await self._sign(value, now, newest, last_moment)
                 part = await report.enter(self._changes, content, what, restricts=restricts, topic=topic)
-                if part.error is not None or part.reached(Needs.LEDGER):
+                if part.error is not None or part.reached(RequiredOutcome.LEDGER):
                     return
                 await asyncio.sleep(secrets.randbelow(20 << min(attempt, 5)) / 1000)
 
     async def _withdraw_ids(
-        self, report: Report, ids: Iterable[str], what: str, unlisted: str = ""
+        self, report: CommandReport, ids: Iterable[str], what: str, unlisted: str = ""
     ) -> list[PublicIdentity]:
         """Returns the inherited identities. The services with the name ``unlisted`` end too, if they are in no list."""
         ends = set(ids)
@@ -414,7 +420,7 @@ class Listing:
         return inherited
 
     async def _withdraw_under(
-        self, report: Report, identity: PublicIdentity, ids: set[str], what: str, unlisted: str = ""
+        self, report: CommandReport, identity: PublicIdentity, ids: set[str], what: str, unlisted: str = ""
     ) -> None:
         ends = tuple(sorted(ids))
         for first in range(0, max(len(ends), bool(unlisted)), MAX_LISTED):
@@ -422,7 +428,7 @@ class Listing:
             value = Withdrawal(owner=self._owner.name, identity=identity, ends=some, service=unlisted)
             await self._withdraw(report, replace(value, spares_listed=bool(unlisted)), what)
 
-    async def _withdraw(self, report: Report, value: Withdrawal, what: str) -> None:
+    async def _withdraw(self, report: CommandReport, value: Withdrawal, what: str) -> None:
         content = await self._sign(value, int(self._session.clock()), "", 0)
         await report.enter(self._changes, content, what, restricts=True)
 
@@ -439,12 +445,12 @@ def _removed(value: DataSetValue) -> DataSetValue:
     return replace(value, digest="", key_id="", grants=())
 
 
-def ledger_report() -> Report:
+def ledger_report() -> CommandReport:
     """The report of a change that a quorum must have."""
-    return Report(Needs.LEDGER, "Repeat the command.")
+    return CommandReport(RequiredOutcome.LEDGER, "Repeat the command.")
 
 
-def _ends_grants(before: OwnerValue, after: OwnerValue) -> bool:
+def _revokes_grants(before: OwnerValue, after: OwnerValue) -> bool:
     """A removal also ends what ``before`` lacks: grants of release 0.2, or a delegation that the coordinator hides."""
     if isinstance(after, Delegations):
         return True

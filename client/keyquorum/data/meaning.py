@@ -7,18 +7,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_of
-from keyquorum.cluster.one_reading import Reader, from_one_reading
+from keyquorum.cluster.one_reading import TopicReader, from_one_reading
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
 from keyquorum.legacy.protocol import skipped_if_older
-from keyquorum_core.changes.agreement import Stated, Statements
+from keyquorum_core.changes.agreement import LedgerStatements, StatedChange
 from keyquorum_core.changes.delegations import sealer
 from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended, removal_id
 from keyquorum_core.changes.statement import LOSS, MAX_ASKED
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.header import DataSetHeader, Description
+from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 
 _LOG = logging.getLogger("keyquorum")
@@ -33,7 +33,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
     changes, about = session.changes("owner"), header.description
     me, name = await session.unlocked("owner"), f"{about.owner}/{about.name}"
     try:
-        stated = await _checked_meaning(changes, header, me, is_complete=is_complete)
+        stated = await _checked_value(changes, header, me, is_complete=is_complete)
     except (RefusedError, StateError) as error:
         is_unlisted = error.reason in (Reason.NOT_FOUND, Reason.DIGEST) and about.owner == me.name
         if not (is_unlisted and (await changes.ask([LOSS], ())).statements.lost_before()):
@@ -57,7 +57,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
 
 
 async def _accept_forgotten_push(
-    changes: Reader, header: DataSetHeader, me: LoadedKeys, refusal: KeyquorumError
+    changes: TopicReader, header: DataSetHeader, me: LoadedKeys, refusal: KeyquorumError
 ) -> None:
     """After a restore with missing history, the store can have a push that the ledger has forgotten.
 
@@ -79,7 +79,9 @@ async def _accept_forgotten_push(
 
 
 @from_one_reading
-async def _checked_meaning(changes: Reader, header: DataSetHeader, me: LoadedKeys, *, is_complete: bool) -> Stated:
+async def _checked_value(
+    changes: TopicReader, header: DataSetHeader, me: LoadedKeys, *, is_complete: bool
+) -> StatedChange:
     """The name's change. It means this data set, or nothing for an upload or a data set of release 0.2."""
     about = header.description
     topic, name = _topic(about), f"{about.owner}/{about.name}"
@@ -104,10 +106,10 @@ async def _checked_meaning(changes: Reader, header: DataSetHeader, me: LoadedKey
 
 
 @skipped_if_older
-async def warn_of_other_meanings(session: Session, shown: Sequence[Description]) -> None:
+async def warn_of_other_values(session: Session, shown: Sequence[DataSetDescription]) -> None:
     """Warn of the data sets in a list whose names a quorum does not confirm."""
     changes = session.changes("owner")
-    unconfirmed = list[Description]()
+    unconfirmed = list[DataSetDescription]()
     for first in range(0, len(shown), MAX_ASKED):
         some = shown[first : first + MAX_ASKED]
         try:
@@ -128,7 +130,7 @@ async def warn_of_other_meanings(session: Session, shown: Sequence[Description])
 
 
 @skipped_if_older
-async def warn_of_disputes(session: Session, shown: Sequence[Description]) -> None:
+async def warn_of_disputes(session: Session, shown: Sequence[DataSetDescription]) -> None:
     """Warn of the inherited data sets in the owner's list that cannot be used by their names."""
     if not shown:  # an empty list needs no passphrase
         return
@@ -183,16 +185,16 @@ def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
         raise RefusedError(Reason.UNKNOWN_KEY, message, expected=value.key_id, actual=header.key_id, next_step=step)
 
 
-def _meanings(statements: Statements, topic: Topic) -> set[str]:
+def _meanings(statements: LedgerStatements, topic: Topic) -> set[str]:
     """What the name means in the ledger, and in a change that custodians keep from a lost one."""
     return {statements.newest(topic).means, statements.latest(topic).means}
 
 
-def _topic(about: Description) -> Topic:
+def _topic(about: DataSetDescription) -> Topic:
     return data_set_topic(about.owner_identity, about.owner, about.name)
 
 
-async def _require_known_signer(changes: Reader, header: DataSetHeader) -> None:
+async def _require_known_signer(changes: TopicReader, header: DataSetHeader) -> None:
     """A quorum that lacks the signer's delegation could also lack the transfer before it."""
     about = header.description
     if await leads_to(changes, about.owner_identity, header.signer):
@@ -202,7 +204,7 @@ async def _require_known_signer(changes: Reader, header: DataSetHeader) -> None:
         raise _quorums_differ(about)
 
 
-async def _require_never_listed(changes: Reader, about: Description, digest: str, me: LoadedKeys) -> None:
+async def _require_never_listed(changes: TopicReader, about: DataSetDescription, digest: str, me: LoadedKeys) -> None:
     """A former member or a retired key could seal data under an identity that has never used this name."""
     if about.owner != me.name:  # only the owner can read what its identities have listed
         if await steps_of(changes, about.owner):
@@ -218,7 +220,9 @@ async def _require_never_listed(changes: Reader, about: Description, digest: str
 
 
 @from_one_reading
-async def require_undisputed(changes: Reader, about: Description, digest: str, heir: PublicIdentity) -> None:
+async def require_undisputed(
+    changes: TopicReader, about: DataSetDescription, digest: str, heir: PublicIdentity
+) -> None:
     """No other identity of the owner can have taken the name from this inherited data set. Raises ``DIGEST``."""
     for other in await rivals(changes, about.owner, about.owner_identity, heir):
         if not await _has_used_name(changes, about, digest, other):
@@ -235,7 +239,7 @@ async def require_undisputed(changes: Reader, about: Description, digest: str, h
             raise _disputed(about, digest)
 
 
-async def _has_used_name(changes: Reader, about: Description, digest: str, other: PublicIdentity) -> bool:
+async def _has_used_name(changes: TopicReader, about: DataSetDescription, digest: str, other: PublicIdentity) -> bool:
     """Whether ``other`` has pushed or removed this name, or has removed this data set by its digest."""
     topics = data_set_topic(other, about.owner, about.name), ended(other, removal_id(digest))
     statements = (await changes.read(topics)).statements
@@ -243,7 +247,7 @@ async def _has_used_name(changes: Reader, about: Description, digest: str, other
     return any(statements.is_left_out(each) or statements.newest(each).digest for each in topics)
 
 
-async def data_set_in(changes: Reader, topic: Topic) -> DataSetValue | None:
+async def data_set_in(changes: TopicReader, topic: Topic) -> DataSetValue | None:
     reading = await changes.read([topic], contents=True)
     stated = reading.statements.newest(topic)
     return DataSetValue.of(reading.content(stated)) if stated.digest else None
@@ -257,7 +261,7 @@ def no_data_set(name: str) -> StateError:
     )
 
 
-def _quorums_differ(about: Description) -> UnavailableError:
+def _quorums_differ(about: DataSetDescription) -> UnavailableError:
     message = f"two quorums of custodians differ on what {about.name} means"
     return UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.")
 
@@ -270,7 +274,7 @@ def _lost_push(name: str) -> RefusedError:
     )
 
 
-def _disputed(about: Description, digest: str) -> RefusedError:
+def _disputed(about: DataSetDescription, digest: str) -> RefusedError:
     return RefusedError(
         Reason.DIGEST,
         f"another identity of {about.owner} has used or removed the name {about.name}, so it was not passed on",

@@ -286,7 +286,7 @@ class DataMethods:
         from keyquorum.data.small import cipher, defaults
 
         name, labels = defaults.DEFAULT_NAME if name is None else name, (classification, export_control)
-        made = cipher.AsyncCipher(self._session, key, name, labels, 0, None, cipher.Room())
+        made = cipher.AsyncCipher(self._session, key, name, labels, 0, None, cipher.KeyCacheLimit())
         return self._ciphers.setdefault((key, name, *labels), made)
 
     async def rewrap(

@@ -9,8 +9,8 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.file_ids import BodyCheck, may_end_header_id, remember, scan
@@ -35,7 +35,7 @@ async def notify(
     until: int = 0,
     *,
     releases_slots: bool = False,
-    report: Report | None = None,
+    report: CommandReport | None = None,
     as_of: float | None = None,
 ) -> None:
     """Sign and send notices about any number of files. Only with ``releases_slots`` may they give up small secrets.
@@ -63,7 +63,7 @@ async def notify(
     await sender.send(notices, owner, report)
 
 
-class Notices:
+class NoticeClient:
     """Enters an owner's notices in the ledger."""
 
     def __init__(self, session: Session) -> None:
@@ -73,27 +73,29 @@ class Notices:
         """The ledger takes notices about any key. Raises ``UNKNOWN_KEY`` and ``EPOCH``."""
         await self._session.certified(self._session.connection("owner"), key_id, epoch)
 
-    def shared_report(self) -> AbstractContextManager[Report | None]:
+    def shared_report(self) -> AbstractContextManager[CommandReport | None]:
         """One report for several calls of :func:`notify`."""
         return notice_report()
 
-    async def send(self, notices: Sequence[DataNotice], owner: LoadedKeys, report: Report | None) -> None:
+    async def send(self, notices: Sequence[DataNotice], owner: LoadedKeys, report: CommandReport | None) -> None:
         changes, cluster_id = self._session.changes("owner"), self._session.profile.roster.cluster_id
         with notice_report() if report is None else nullcontext(report) as into:
             for notice in notices:
                 await _enter(into, changes, notice, owner, cluster_id)
 
 
-def _notices(session: Session) -> Notices:
-    return protocol_of(session.profile.roster).part(Notices)(session)
+def _notices(session: Session) -> NoticeClient:
+    return protocol_of(session.profile.roster).part(NoticeClient)(session)
 
 
-def notice_report() -> Report:
+def notice_report() -> CommandReport:
     """An undecided notice can be in a fork, at one honest custodian that is later restored from a backup."""
-    return Report(Needs.DECISION, "Try again when more custodians answer.", warns=False)
+    return CommandReport(RequiredOutcome.DECISION, "Try again when more custodians answer.", warns=False)
 
 
-async def _enter(report: Report, changes: Changes, notice: DataNotice, owner: LoadedKeys, cluster_id: str) -> None:
+async def _enter(
+    report: CommandReport, changes: ClusterChanges, notice: DataNotice, owner: LoadedKeys, cluster_id: str
+) -> None:
     """A valid notice comes before every erasure of its epoch."""
     value, now = Notice(owner=owner.name, identity=owner.owner_identity, notice=notice), notice.number // 1000
     if owner.delegate is not None:
@@ -102,7 +104,7 @@ async def _enter(report: Report, changes: Changes, notice: DataNotice, owner: Lo
     content = await asyncio.to_thread(sign_bulletin, change, [owner.identity])
     what = f"the notice about key {notice.key_id} epoch {notice.epoch}"
     part = await report.enter(changes, content, what)
-    if part.error is not None or part.reached(Needs.DECISION):
+    if part.error is not None or part.reached(RequiredOutcome.DECISION):
         return
     with report.explaining(part):
         statements = (await changes.read([value.topic])).statements

@@ -26,7 +26,7 @@ from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import HEADER_BYTES
 from keyquorum_core.operators.roster import Roster
-from keyquorum_runtime.blocks.transfer import Transfer
+from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.uncached import PAGE, write_uncached
 
@@ -132,15 +132,15 @@ class _Meter:
         self._progress(Progress(self._stage, self._done, self._total, error.message))
 
 
-def _transfer(store: Store, header: DataSetHeader, connections: int, meter: _Meter) -> Transfer:
+def _transfer(store: Store, header: DataSetHeader, connections: int, meter: _Meter) -> BlockTransfer:
     if not 1 <= connections <= _MAX_CONNECTIONS:
         raise MalformedError(
             Reason.MALFORMED, "invalid number of connections", expected=f"1…{_MAX_CONNECTIONS}", actual=connections
         )
-    return Transfer(store.connection, header, store.connection.backoff, meter.waits, connections=connections)
+    return BlockTransfer(store.connection, header, store.connection.backoff, meter.waits, connections=connections)
 
 
-def _read(path: Path, transfer: Transfer, index: int) -> tuple[memoryview, bytes]:
+def _read(path: Path, transfer: BlockTransfer, index: int) -> tuple[memoryview, bytes]:
     """A block of the file, and its digest. Each thread opens the file itself, because Windows has no ``pread``."""
     with path.open("rb") as file:
         file.seek(len(MAGIC) + index * BLOCK_BYTES)

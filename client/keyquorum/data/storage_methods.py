@@ -16,14 +16,14 @@ from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.encryption import describe_own
 from keyquorum.data.file_ids import note_path, registered_ids, unmatched
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.meaning import (
     is_trusted,
     require_listed_key,
     require_meant,
     warn_of_disputes,
-    warn_of_other_meanings,
+    warn_of_other_values,
 )
 from keyquorum.data.notices import notify
 from keyquorum.data.push_pull import pull, push, start_of_body
@@ -31,7 +31,7 @@ from keyquorum.data.sealed.opening import rewrap_header
 from keyquorum.data.store import DataSet, Store
 from keyquorum.data.uses import require_unused, some_of
 from keyquorum_core.datasets.body import CommittedBody
-from keyquorum_core.datasets.header import Description
+from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
@@ -103,13 +103,13 @@ class StorageMethods:
 
     async def data_sets(self) -> tuple[DataSet, ...]:
         """Return the owner's stored data sets, sorted by name. Logs a warning for names that no quorum confirms."""
-        found, named = list[DataSet](), list[Description]()
+        found, named = list[DataSet](), list[DataSetDescription]()
         async with aclosing(Store(self._session).entries()) as entries:
             async for each in entries:
                 found.append(each.facts)
                 if each.facts.complete and not each.facts.earlier_identity:
                     named.append(each.header.description)
-        await warn_of_other_meanings(self._session, named)
+        await warn_of_other_values(self._session, named)
         await warn_of_disputes(self._session, named)
         return tuple(found)
 
@@ -133,7 +133,7 @@ class StorageMethods:
             entry = await store.get(name, earlier=True)
         except KeyquorumError as error:
             # The coordinator could deny that it has the data set, so that its grants continue.
-            listing = await Listing.of(self._session) if force or error.reason is Reason.NOT_FOUND else None
+            listing = await DataSetChanges.of(self._session) if force or error.reason is Reason.NOT_FOUND else None
             if listing is not None and await listing.remove_name(name, end_grants=force or end_grants):
                 error.next_step = _ONLY_NAME_REMOVED
             raise
@@ -141,7 +141,7 @@ class StorageMethods:
             await require_unused(store.connection, entry.header, also_grants=not end_grants)
         # The coordinator could delay this command until the data set is pushed again. That registration must win.
         began = self._session.clock()
-        if (listing := await Listing.of(self._session)) is not None:
+        if (listing := await DataSetChanges.of(self._session)) is not None:
             is_inherited = False
             if entry.facts.earlier_identity:  # only that identity could change its list
                 # A stale quorum could deny this transfer in a second answer, so that the grants go on.

@@ -11,8 +11,8 @@ from typing import Final
 
 from keyquorum.cluster.heirs import is_own, order_deletion, require_own, require_owners_header
 from keyquorum.cluster.session import Session
-from keyquorum.data.formats.epochs import kept_epoch, require_not_erased
-from keyquorum.data.listing import Listing
+from keyquorum.data.formats.epochs import require_not_erased, retained_epoch
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.meaning import is_trusted, require_listed_key, require_meant
 from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.granted import grant_to_decrypt
@@ -28,7 +28,7 @@ from keyquorum_core.times import LAST_SECOND
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_protos.v1.sealing_pb2 import FindDataRequest
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, parts, to_verify
 
 _LISTING_SECONDS: Final = 1800.0  # for calls that list or delete all objects of a data set
 _LOG = logging.getLogger("keyquorum")
@@ -63,7 +63,7 @@ class DataSet:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class StoredDataSet:
     """A data set and its verified header."""
 
     header: DataSetHeader
@@ -78,7 +78,7 @@ class Store:
         self.connection = session.connection("owner")
         self._stub = DataStoreStub(self.connection.channel)
 
-    async def get(self, name: str, *, earlier: bool = False) -> Entry:
+    async def get(self, name: str, *, earlier: bool = False) -> StoredDataSet:
         """The data set with this name or digest. With ``earlier``, a digest can be of an earlier identity with the
         owner's name. Raises ``NOT_FOUND``."""
         # Callers ask no quorum about a digest, so a name must not pass as a shortened one.
@@ -88,7 +88,7 @@ class Store:
             await self.connection.unary(self._stub.Get, pb.DataSetName(name=name)), name, earlier=earlier
         )
 
-    async def meant(self, name: str) -> Entry:
+    async def meant(self, name: str) -> StoredDataSet:
         """As :meth:`get`, but a quorum must confirm what a name means. ``OWNER/NAME`` is a granted data set."""
         owner, _, name = name.rpartition("/")
         is_own_name = owner in ("", self._session.profile.principal("owner").name)
@@ -97,7 +97,7 @@ class Store:
             await require_meant(self._session, entry.header)
         return entry
 
-    async def _granted(self, owner: str, name: str) -> Entry:
+    async def _granted(self, owner: str, name: str) -> StoredDataSet:
         request = FindDataRequest(owner=owner, name=name)
         found = to_verify(await self.connection.unary(self.connection.sealing.FindData, request))
         header = await asyncio.to_thread(DataSetHeader.open, found.header)
@@ -107,9 +107,9 @@ class Store:
             raise RefusedError(Reason.DIGEST, "the coordinator sent another data set", expected=name, actual=sent)
         await grant_to_decrypt(self._session, header)
         await require_owners_header(self._session, header)
-        return Entry(header, _facts(header, complete=True, created_at=0))
+        return StoredDataSet(header, _facts(header, complete=True, created_at=0))
 
-    async def entries(self) -> AsyncGenerator[Entry]:
+    async def entries(self) -> AsyncGenerator[StoredDataSet]:
         """All data sets, by name. Those of earlier identities with the owner's name are among them."""
         request, seen = pb.ListDataSetsRequest(), set()
         while True:
@@ -127,7 +127,7 @@ class Store:
     async def _header_to_send(self, header: DataSetHeader, stored: DataSetHeader | None) -> DataSetHeader:
         """The header of a file to push, or the store's later one if the file's epoch is gone.
 
-        Raises as :func:`kept_epoch` and :func:`require_not_erased`, and warns of an epoch that is not active."""
+        Raises as :func:`retained_epoch` and :func:`require_not_erased`, and warns of an epoch that is not active."""
         try:
             await _check_epoch(self._session, header)
         except StateError:
@@ -145,7 +145,7 @@ class Store:
         rewrapped: bool = False,
         sealed_under: Roster | None = None,
         pushed: bool = False,
-    ) -> Entry:
+    ) -> StoredDataSet:
         """Register a data set or its newer header, and tell the custodians which epoch it needs.
 
         A header that was ``rewrapped`` may be the only one. If the ledger decides, it is stored only after a quorum has
@@ -204,7 +204,7 @@ class Store:
             )
         return entry
 
-    async def _announce_again(self, stored: DataSetHeader) -> Entry:
+    async def _announce_again(self, stored: DataSetHeader) -> StoredDataSet:
         # The coordinator has chosen this header. An heir's signature would let a false one replace the real one.
         if await self._has_retired_signer(stored):
             answer = await self.connection.unary(self._stub.Get, pb.DataSetName(name=stored.description.name))
@@ -228,12 +228,12 @@ class Store:
         answer = hint(await self.connection.unary(self._stub.ListBlocks, name, timeout=_LISTING_SECONDS))
         return {each.index: each.digest for each in answer.blocks}
 
-    async def complete(self, header: DataSetHeader) -> Entry:
+    async def complete(self, header: DataSetHeader) -> StoredDataSet:
         """End a push, and give the data set its name. :meth:`announce` has returned and registered ``header``."""
         name = pb.DataSetName(name=header.digest)
         answer = await self.connection.unary(self._stub.Complete, name, timeout=_LISTING_SECONDS)
         entry = await self._stored(answer, header)
-        listing = await Listing.of(self._session)
+        listing = await DataSetChanges.of(self._session)
         # The coordinator could delay this push until a removal has ended its first registration.
         was_used = listing is not None and await listing.name(header)
         # It could also show a newer header that no rewrap has registered, and keep either one.
@@ -248,7 +248,7 @@ class Store:
             )
         return entry
 
-    async def name_again(self, digest: str) -> Entry:
+    async def name_again(self, digest: str) -> StoredDataSet:
         """Repeat the last steps of a push for a data set that the store has: register its epoch, and enter its name."""
         header = (await self.get(digest)).header
         await require_listed_key(self._session, header, is_listed=False)
@@ -283,7 +283,7 @@ class Store:
             )
         await require_own(self._session, header)
 
-    async def _stored(self, answer: Claimed[pb.StoredDataSet], header: DataSetHeader) -> Entry:
+    async def _stored(self, answer: UnverifiedValue[pb.StoredDataSet], header: DataSetHeader) -> StoredDataSet:
         """What the store has for ``header``: that one, or a newer one. Raises ``EPOCH``."""
         entry = await self._open(answer, header.digest)
         if entry.header.key_id != header.key_id:
@@ -297,8 +297,8 @@ class Store:
         return entry
 
     async def _open(
-        self, claimed: Claimed[pb.StoredDataSet], wanted: str | None = None, *, earlier: bool = False
-    ) -> Entry:
+        self, claimed: UnverifiedValue[pb.StoredDataSet], wanted: str | None = None, *, earlier: bool = False
+    ) -> StoredDataSet:
         message = to_verify(claimed)
         header = await asyncio.to_thread(DataSetHeader.open, message.header)
         about, own_name = header.description, (await self._session.unlocked("owner")).name
@@ -318,7 +318,7 @@ class Store:
         earlier_identity = about.owner_identity.fingerprint if is_earlier else ""
         created_at = min(message.created_at, LAST_SECOND)
         facts = _facts(header, complete=message.complete, created_at=created_at, earlier=earlier_identity)
-        return Entry(header, facts)
+        return StoredDataSet(header, facts)
 
 
 def _has_same_parts(one: DataSetHeader, other: DataSetHeader) -> bool:
@@ -358,7 +358,7 @@ def _facts(header: DataSetHeader, *, complete: bool, created_at: int, earlier: s
 @skipped_if_older
 async def _check_epoch(session: Session, header: DataSetHeader) -> None:
     # A sealing key's file outlives its epoch. The coordinator could take data that only stolen seeds open.
-    found = await kept_epoch(session, header.key_id, header.epoch)
+    found = await retained_epoch(session, header.key_id, header.epoch)
     state = "retired" if session.profile.has_ended(header.key_id, header.epoch) else found.state
     if state != "active":
         await require_not_erased(session, found)

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_protos.v1 import data_notices_pb2 as pb
@@ -31,7 +31,7 @@ def some_of(labels: Sequence[str]) -> str:
     return ", ".join(labels[:_NAMED]) + more
 
 
-async def require_unused(connection: Connection, header: DataSetHeader, *, also_grants: bool) -> None:
+async def require_unused(connection: ClientConnection, header: DataSetHeader, *, also_grants: bool) -> None:
     """Raises :class:`RefusedError` (``STATE``), which names the users. This guards against mistakes, not attacks."""
     name, request = header.description.name, pb.ListUsesRequest(data_set=header.digest)
     try:

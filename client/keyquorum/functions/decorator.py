@@ -26,7 +26,7 @@ from keyquorum.calls.pickling import RunsAsJob
 from keyquorum.calls.project import Project, check_modules
 from keyquorum.calls.results.failures import explain
 from keyquorum.calls.results.printed import Printer, shows_output
-from keyquorum.calls.snapshots import SampleWarning, Snapshots
+from keyquorum.calls.snapshots import SampleWarning, ValueSnapshots
 from keyquorum.calls.values import read_error, read_value, with_source_lines
 from keyquorum.calls.versions import note_differences
 from keyquorum.cluster.arguments import Duration, JobId
@@ -153,7 +153,7 @@ class JobFunction(RunsAsJob, Generic[P, R]):
     def _submit(self, client: Client, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> SubmittedJob:
         inspect.signature(self.local).bind(*arguments, **keywords)
         project = Project(self._modules())
-        pickled = Snapshots(project).pickle(self, arguments, keywords)
+        pickled = ValueSnapshots(project).pickle(self, arguments, keywords)
         warn_of_missing(pickled.environment, self._settings.job.options)
         # The coordinator could test guesses of the arguments against the file's digest in the manifest.
         salt = os.urandom(32)  # readers ignore the bytes after a pickle

@@ -13,7 +13,7 @@ from typing import Any
 import tomlkit
 
 from keyquorum.cluster.files.locking import exclusive
-from keyquorum.gateway.config import MAX_CONFIG, KeySettings, parse_config, token_digest
+from keyquorum.gateway.config import MAX_CONFIG, GatewayKeySettings, parse_config, token_digest
 from keyquorum_core.encoding.text_files import decode_text
 from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_runtime.disk.atomic import replace_file
@@ -27,7 +27,7 @@ def add_caller(
     actions: Sequence[str],
     until: int | None,
     settings: Mapping[str, str],
-    check: Callable[[list[KeySettings]], None] = lambda keys: None,
+    check: Callable[[list[GatewayKeySettings]], None] = lambda keys: None,
 ) -> str:
     """Add a caller, and return its new token. Keys that the file lacks get a section with ``settings``.
 

@@ -57,7 +57,7 @@ def typed(error: Exception, reference: str) -> KeyquorumError:
 
 
 @dataclass(slots=True)
-class Call:
+class GatewayCall:
     """What is known about a call. Each text is the gateway's own, or from its configuration: never the caller's."""
 
     peer: str
@@ -71,7 +71,7 @@ class Call:
     reason: str = ""
 
 
-class Metrics:
+class GatewayMetrics:
     """The metrics of one gateway."""
 
     def __init__(self) -> None:
@@ -115,10 +115,10 @@ class Metrics:
 class CallLog:
     """Writes one JSON line for each call to standard error, in the form of the services' logs."""
 
-    def __init__(self, metrics: Metrics) -> None:
+    def __init__(self, metrics: GatewayMetrics) -> None:
         self._metrics = metrics
 
-    def record(self, call: Call, status: int) -> None:
+    def record(self, call: GatewayCall, status: int) -> None:
         """Call this before the answer leaves. Raises :class:`UnavailableError` (``STORAGE``) if the line was not
         written. The answer must then be dropped: whoever fills the disk must not be able to decrypt unseen."""
         seconds = time.perf_counter() - call.began

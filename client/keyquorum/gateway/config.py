@@ -15,7 +15,7 @@ from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.release.slots import Scope
+from keyquorum_core.release.slots import SlotScope
 
 ACTIONS: Final = ("encrypt", "decrypt", "rewrap")
 MAX_CONFIG: Final = 1 << 20
@@ -26,7 +26,7 @@ _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d[Tt ].+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
-class KeySettings:
+class GatewayKeySettings:
     """What the gateway passes to :meth:`keyquorum.AsyncClient.cipher` for one of its keys."""
 
     key: str
@@ -39,7 +39,7 @@ class KeySettings:
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
+class GatewayCaller:
     """The holder of one token. ``until`` is in unix seconds; None means that the token does not end."""
 
     name: str
@@ -53,8 +53,8 @@ class GatewayConfig:
     """``keys`` are listed by the name that callers use, and ``callers`` by the digest of their token."""
 
     mount: str
-    keys: Mapping[str, KeySettings]
-    callers: Mapping[bytes, Caller]
+    keys: Mapping[str, GatewayKeySettings]
+    callers: Mapping[bytes, GatewayCaller]
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ def parse_config(data: bytes, what: str = "gateway.toml") -> GatewayConfig:
     names.check(_MOUNT, mount, f"mount in {what}")
     keys = {name: _key(name, section) for name, section in _sections(fields, "keys").items()}
     names.within(len(keys), f"number of keys in {what}", 0, _MAX_KEYS)
-    callers: dict[bytes, Caller] = {}
+    callers: dict[bytes, GatewayCaller] = {}
     for name, section in _sections(fields, "callers").items():
         digest = section.hex("token_sha256", 32)
         # With a shared token, removing one caller would leave its holder with the rights of the other.
@@ -106,11 +106,11 @@ def _sections(fields: Fields, kind: str) -> dict[str, Fields]:
     return {name: table.object(name) for name in table.names()}
 
 
-def _key(name: str, section: Fields) -> KeySettings:
+def _key(name: str, section: Fields) -> GatewayKeySettings:
     def optional(member: str, default: str) -> str:
         return section.text(member, max_length=128) if member in section else default
 
-    settings = KeySettings(
+    settings = GatewayKeySettings(
         key=optional("key", name),
         name=optional("name", name),
         classification=section.text("classification", max_length=64),
@@ -119,13 +119,15 @@ def _key(name: str, section: Fields) -> KeySettings:
         derived=section.boolean("derived") if "derived" in section else False,
     )
     section.done()
-    Scope(settings.key, "owner", settings.name, settings.classification, settings.export_control)  # checks the names
+    SlotScope(
+        settings.key, "owner", settings.name, settings.classification, settings.export_control
+    )  # checks the names
     if settings.reuse > _LONGEST_REUSE:
         raise MalformedError(Reason.MALFORMED, f"{section.what}.reuse is longer than a day")
     return settings
 
 
-def _caller(name: str, section: Fields, keys: Mapping[str, KeySettings]) -> Caller:
+def _caller(name: str, section: Fields, keys: Mapping[str, GatewayKeySettings]) -> GatewayCaller:
     allowed = section.texts("keys", min_items=1, max_items=_MAX_KEYS)
     _check_among(allowed, tuple(keys), f"{section.what} names a key that has no section in [keys]")
     actions = section.texts("actions", min_items=1, max_items=len(ACTIONS))
@@ -144,7 +146,7 @@ def _caller(name: str, section: Fields, keys: Mapping[str, KeySettings]) -> Call
             )
         until = unix_time(text, f"{section.what}.until", 0)
     section.done()
-    return Caller(name, frozenset(allowed), frozenset(actions), until)
+    return GatewayCaller(name, frozenset(allowed), frozenset(actions), until)
 
 
 def _check_among(given: tuple[str, ...], valid: tuple[str, ...], message: str) -> None:

@@ -9,14 +9,14 @@ from typing import Final
 from urllib.parse import parse_qs
 
 from keyquorum import __version__
-from keyquorum.gateway.http import Head, Response
+from keyquorum.gateway.http import GatewayResponse, RequestHead
 from keyquorum.gateway.keys import Keyring
 
 _NAME: Final = "keyquorum-gateway"
 _STATUS_WITH_BODY: Final = re.compile(r"(?!204|304)[2-5][0-9][0-9]")
 
 
-def health(head: Head, keyring: Keyring) -> Response | None:
+def health(head: RequestHead, keyring: Keyring) -> GatewayResponse | None:
     """The answer, or None for another route. The gateway is *sealed* while it can serve none of its keys."""
     path, _, query = head.target.partition("?")
     if not path.startswith("/v1/sys/") or head.method not in ("GET", "HEAD"):
@@ -36,7 +36,7 @@ def health(head: Head, keyring: Keyring) -> Response | None:
             document = {"ha_enabled": False, "is_self": False, "leader_address": ""}
         case _:
             return None
-    return Response(status, json.dumps(document).encode())
+    return GatewayResponse(status, json.dumps(document).encode())
 
 
 def _chosen(query: str, name: str, default: int) -> int:

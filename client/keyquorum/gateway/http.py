@@ -35,7 +35,7 @@ _OFFER: Final = b"\r\nUpgrade: h2c\r\n"
 
 
 @dataclass(slots=True)
-class Head:
+class RequestHead:
     """A request without its body. The names of headers are in lower case."""
 
     method: str
@@ -47,7 +47,7 @@ class Head:
     """The application can raise this when it admits the request, to at most one and a half times as much."""
 
 
-class Response(NamedTuple):
+class GatewayResponse(NamedTuple):
     status: int
     body: bytes
     content_type: str = "application/json"
@@ -58,13 +58,13 @@ class Response(NamedTuple):
 class Application(Protocol):
     """What the server calls. None of the methods raises an exception."""
 
-    def admit(self, head: Head) -> Response | None:
+    def admit(self, head: RequestHead) -> GatewayResponse | None:
         """None if the server may read the body. Otherwise the answer, such as a refusal."""
 
-    async def answer(self, head: Head, body: bytes) -> Response:
+    async def answer(self, head: RequestHead, body: bytes) -> GatewayResponse:
         """The answer to an admitted request."""
 
-    def refuse(self, head: Head, status: int, error: KeyquorumError) -> Response:
+    def refuse(self, head: RequestHead, status: int, error: KeyquorumError) -> GatewayResponse:
         """The answer to a request that the server itself refuses. The head may be incomplete."""
 
 
@@ -101,12 +101,12 @@ class HttpServer:
         self.tls = tls
         self.held = 0
         self.stopping = False
-        self.connections: dict[Connection, None] = {}  # the oldest comes first
+        self.connections: dict[HttpConnection, None] = {}  # the oldest comes first
         self.calls: set[asyncio.Task[None]] = set()
 
     async def start(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(lambda: Connection(self), sock=listening)
+        self._server = await loop.create_server(lambda: HttpConnection(self), sock=listening)
         self._sweeper = loop.create_task(self._sweep())
 
     async def stop(self) -> None:
@@ -138,14 +138,14 @@ class HttpServer:
                 connection.abort()
 
 
-class Connection(asyncio.Protocol):
+class HttpConnection(asyncio.Protocol):
     """One caller's connection. llhttp calls the methods whose names begin with ``on_``."""
 
     def __init__(self, server: HttpServer) -> None:
         self._server = server
         self._parser = HttpRequestParser(self)
         self._tls = None if server.tls is None else _TlsLayer(server.tls())
-        self._head = Head("", "", {}, "", 0)
+        self._head = RequestHead("", "", {}, "", 0)
         self._body = bytearray()
         self._received = self._held = 0
         self._keep_alive = self._ended_input = False
@@ -209,7 +209,7 @@ class Connection(asyncio.Protocol):
 
     def _feed(self, data: bytes) -> None:
         if self._state is _State.IDLE:
-            self._head = Head("", "", {}, self._peer, time.perf_counter())
+            self._head = RequestHead("", "", {}, self._peer, time.perf_counter())
             self._received = 0
             self._enter(_State.HEAD)
             if data.startswith(b"LIST "):  # Vault's own method, which llhttp does not know
@@ -307,7 +307,7 @@ class Connection(asyncio.Protocol):
             self._body = bytearray()
             self._send(self._server.application.refuse(self._head, status, error))
 
-    def _send(self, response: Response) -> None:
+    def _send(self, response: GatewayResponse) -> None:
         status, body, content_type, retry_after = response
         self._keep_alive = self._keep_alive and not self._server.stopping
         lines = (

@@ -11,8 +11,8 @@ from typing import Final
 
 from keyquorum.data.small.cipher import AsyncCipher
 from keyquorum.data.small.source import ReserveUsedUpError
-from keyquorum.gateway.calls import Metrics, typed
-from keyquorum.gateway.config import MAX_CONFIG, GatewayConfig, KeySettings, parse_config
+from keyquorum.gateway.calls import GatewayMetrics, typed
+from keyquorum.gateway.config import MAX_CONFIG, GatewayConfig, GatewayKeySettings, parse_config
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_runtime.disk.files import read_bytes
@@ -27,7 +27,7 @@ class ServedKey:
     """One key of the gateway. ``problem`` says why its last check failed, and is None if it succeeded."""
 
     name: str
-    settings: KeySettings
+    settings: GatewayKeySettings
     cipher: AsyncCipher
     problem: KeyquorumError | None
     epoch: int = 0
@@ -46,8 +46,8 @@ class Keyring:
     def __init__(
         self,
         path: Path,
-        open_cipher: Callable[[KeySettings], AsyncCipher],
-        metrics: Metrics,
+        open_cipher: Callable[[GatewayKeySettings], AsyncCipher],
+        metrics: GatewayMetrics,
         *,
         timeout: float,
         check_every: float,

@@ -9,13 +9,13 @@ from typing import Final
 
 from keyquorum.aio import connect
 from keyquorum.data.classifications import check_classification
-from keyquorum.gateway.config import KeySettings
+from keyquorum.gateway.config import GatewayKeySettings
 from keyquorum_core.errors import KeyquorumError, Reason
 
 _SECONDS: Final = 10
 
 
-async def check_keys(profile: Path, keys: Sequence[KeySettings]) -> bool:
+async def check_keys(profile: Path, keys: Sequence[GatewayKeySettings]) -> bool:
     """Whether the cluster has confirmed them all. Raises ``UNKNOWN_KEY`` or ``POLICY`` if it does not know one."""
     is_confirmed = True
     try:

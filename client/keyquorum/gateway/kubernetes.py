@@ -15,7 +15,7 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from keyquorum.gateway.calls import Call, CallLog, status_of, typed
+from keyquorum.gateway.calls import CallLog, GatewayCall, status_of, typed
 from keyquorum.gateway.keys import Keyring, ServedKey
 from keyquorum.gateway.sockets import clear_socket
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
@@ -80,7 +80,7 @@ class KmsPlugin(rpc.KeyManagementServiceServicer):
     @asynccontextmanager
     async def _call(self, operation: str, context: Context) -> AsyncIterator[ServedKey]:
         """Logs the call, and turns an error into a gRPC status."""
-        call = Call("unix", caller="kubernetes", operation=f"kms-{operation}", key=self._name)
+        call = GatewayCall("unix", caller="kubernetes", operation=f"kms-{operation}", key=self._name)
         call.items = int(operation != "status")
         error: KeyquorumError | None = None
         try:
@@ -97,7 +97,7 @@ class KmsPlugin(rpc.KeyManagementServiceServicer):
         if error is not None:
             await context.abort(_CODES[status_of(error)], str(error)[:2000])
 
-    def _record(self, call: Call, error: KeyquorumError | None) -> KeyquorumError | None:
+    def _record(self, call: GatewayCall, error: KeyquorumError | None) -> KeyquorumError | None:
         if error is not None:
             call.reason, call.failed = error.reason, call.items
         try:

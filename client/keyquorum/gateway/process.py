@@ -10,8 +10,8 @@ from typing import Final
 from keyquorum.aio import AsyncClient
 from keyquorum.data.small.cipher import AsyncCipher
 from keyquorum.gateway import sockets
-from keyquorum.gateway.calls import CallLog, Metrics
-from keyquorum.gateway.config import KeySettings, Options
+from keyquorum.gateway.calls import CallLog, GatewayMetrics
+from keyquorum.gateway.config import GatewayKeySettings, Options
 from keyquorum.gateway.http import Application, HttpServer
 from keyquorum.gateway.keys import Keyring
 from keyquorum.gateway.kubernetes import KmsPlugin, serving_kubernetes
@@ -33,7 +33,7 @@ _KUBERNETES: Final = "the Kubernetes plugin"
 async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[str, str]]:
     """Serves until the block ends, and yields the URL of each listener. It also starts while the cluster is away."""
 
-    def open_cipher(settings: KeySettings) -> AsyncCipher:
+    def open_cipher(settings: GatewayKeySettings) -> AsyncCipher:
         return client.cipher(
             settings.key,
             name=settings.name,
@@ -46,7 +46,7 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
     tls = None if options.tls is None else sockets.ServerTls(*options.tls)
     if options.listen and tls is None:
         sockets.check_private(options.listen)
-    metrics = Metrics()
+    metrics = GatewayMetrics()
     log = CallLog(metrics)
     keyring = Keyring(
         options.config,

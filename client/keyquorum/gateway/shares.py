@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from keyquorum.gateway.calls import Metrics, status_of
+from keyquorum.gateway.calls import GatewayMetrics, status_of
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError
-from keyquorum_core.release.allowance import Allowance, reserve_of
+from keyquorum_core.release.allowance import ReleaseAllowance, reserve_of
 from keyquorum_core.times import duration
 
 _ELSEWHERE: Final = ""
@@ -22,14 +22,17 @@ class Shares:
     """Counts each caller's releases. ``callers`` returns the names of all who have a reserve."""
 
     def __init__(
-        self, callers: Callable[[], Collection[str]], metrics: Metrics, clock: Callable[[], float] = time.monotonic
+        self,
+        callers: Callable[[], Collection[str]],
+        metrics: GatewayMetrics,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._callers = callers
         self._metrics = metrics
         self._clock = clock
         self.delegates = 0
         """How many the owner has. Custodians keep a reserve for each, and for the owner. The gateway is one of them."""
-        self._allowance = Allowance()
+        self._allowance = ReleaseAllowance()
         self._limit = 0
         """0 while it is unknown. Then only the custodians refuse."""
         self._elsewhere = 0, 0

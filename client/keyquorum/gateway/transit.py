@@ -12,15 +12,15 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from keyquorum.cluster.warned import collecting_warnings
-from keyquorum.gateway.calls import Call, CallLog, status_of, typed
-from keyquorum.gateway.config import Caller, token_digest
+from keyquorum.gateway.calls import CallLog, GatewayCall, status_of, typed
+from keyquorum.gateway.config import GatewayCaller, token_digest
 from keyquorum.gateway.health import health
-from keyquorum.gateway.http import MAX_BODY, Head, Response, busy
+from keyquorum.gateway.http import MAX_BODY, GatewayResponse, RequestHead, busy
 from keyquorum.gateway.keys import Keyring, ServedKey
 from keyquorum.gateway.shares import Shares
 from keyquorum.gateway.transit_bodies import (
     MAX_BATCH,
-    Item,
+    TransitItem,
     TransitRequest,
     ciphertext_members,
     read_creation,
@@ -84,7 +84,7 @@ class Transit:
         self._clock = clock
         self._calls = self._batched = 0
 
-    def admit(self, head: Head) -> Response | None:
+    def admit(self, head: RequestHead) -> GatewayResponse | None:
         if (answer := health(head, self._keyring)) is not None:
             return answer
         if head.target.partition("?")[0].rpartition("/")[0].endswith(("/decrypt", "/rewrap")):
@@ -92,17 +92,17 @@ class Transit:
         try:
             self._authenticate(head)
         except KeyquorumError as error:
-            return self._failed(Call(head.peer, head.began), error)
+            return self._failed(GatewayCall(head.peer, head.began), error)
         return None
 
-    def refuse(self, head: Head, status: int, error: KeyquorumError) -> Response:
-        call = Call(head.peer, head.began)
+    def refuse(self, head: RequestHead, status: int, error: KeyquorumError) -> GatewayResponse:
+        call = GatewayCall(head.peer, head.began)
         with suppress(KeyquorumError):  # only for the log, which should name the caller and the key
             self._authorize(head, call)
         return self._failed(call, error, status)
 
-    async def answer(self, head: Head, body: bytes) -> Response:
-        call = Call(head.peer, head.began)
+    async def answer(self, head: RequestHead, body: bytes) -> GatewayResponse:
+        call = GatewayCall(head.peer, head.began)
         self._calls += 1
         try:
             caller, key = self._authorize(head, call)  # again: the token may have ended while the body came
@@ -121,7 +121,7 @@ class Transit:
         finally:
             self._calls -= 1
 
-    def _authenticate(self, head: Head) -> Caller:
+    def _authenticate(self, head: RequestHead) -> GatewayCaller:
         if self._keyring.problem is not None:
             raise UnavailableError(Reason.UNAVAILABLE, "the gateway's configuration is unusable; its log says why")
         # The time of this look-up can only tell something about digests, which do not help to guess a token.
@@ -137,7 +137,7 @@ class Transit:
             raise RefusedError(Reason.EXPIRED, f"permission denied: the token of {caller.name} has expired")
         return caller
 
-    def _authorize(self, head: Head, call: Call) -> tuple[Caller, ServedKey | None]:
+    def _authorize(self, head: RequestHead, call: GatewayCall) -> tuple[GatewayCaller, ServedKey | None]:
         """Notes in ``call`` what it has verified, also if it then raises an error."""
         caller = self._authenticate(head)
         call.caller = caller.name
@@ -159,7 +159,7 @@ class Transit:
             raise RefusedError(Reason.ROLE, f"permission denied: {caller.name} may not {route.action}")
         return caller, self._keyring.keys[name]
 
-    def _route(self, head: Head) -> tuple[_Route, str | None]:
+    def _route(self, head: RequestHead) -> tuple[_Route, str | None]:
         """The route, and the name of its key if it has one."""
         path, _, query = head.target.partition("?")
         method = "LIST" if head.method == "GET" and "list=true" in query.split("&") else head.method
@@ -186,7 +186,7 @@ class Transit:
             )
         return route, name
 
-    def _about_caller(self, operation: str, caller: Caller, token: bytes) -> Members:
+    def _about_caller(self, operation: str, caller: GatewayCaller, token: bytes) -> Members:
         if operation == "list":
             return {"keys": sorted(caller.keys)}
         if operation == "renew-self":
@@ -202,13 +202,13 @@ class Transit:
             "type": "service",
         }
 
-    async def _read(self, call: Call, key: ServedKey) -> Response:
+    async def _read(self, call: GatewayCall, key: ServedKey) -> GatewayResponse:
         try:
             return await self._described(call, key, [])
         except KeyquorumError as error:
             return self._failed(call, error, 404 if error.reason is Reason.UNKNOWN_KEY else 0)
 
-    async def _create(self, call: Call, key: ServedKey, body: bytes) -> Response:
+    async def _create(self, call: GatewayCall, key: ServedKey, body: bytes) -> GatewayResponse:
         """Programs create their key at each start. As in Vault, that changes nothing about a key that exists."""
         ignored = read_creation(body, derived=key.settings.derived)
         try:
@@ -219,7 +219,7 @@ class Transit:
             step = f"An operator runs `keyquorum key create {key.settings.key}`."
             raise MalformedError(Reason.UNKNOWN_KEY, "the gateway cannot create a key", next_step=step) from None
 
-    async def _described(self, call: Call, key: ServedKey, notes: Sequence[str]) -> Response:
+    async def _described(self, call: GatewayCall, key: ServedKey, notes: Sequence[str]) -> GatewayResponse:
         with collecting_warnings() as warnings:
             state = await key.cipher.state()
         if state.epoch > key.epoch:  # the caller will now rewrap, so a reused key of the old epoch must end
@@ -241,13 +241,13 @@ class Transit:
         }
         return self._answered(call, data, warnings=[*notes, *warnings])
 
-    async def _work(self, call: Call, key: ServedKey, body: bytes) -> Response:
+    async def _work(self, call: GatewayCall, key: ServedKey, body: bytes) -> GatewayResponse:
         request = read_request(call.operation.partition("-")[0], body, derived=key.settings.derived)
         call.items = len(request.items)
         with self._shares.taking(call.caller, _releases(call.operation, key, request.items)):
             return await self._carry_out(call, key, request)
 
-    async def _carry_out(self, call: Call, key: ServedKey, request: TransitRequest) -> Response:
+    async def _carry_out(self, call: GatewayCall, key: ServedKey, request: TransitRequest) -> GatewayResponse:
         if not request.batch:
             (item,) = request.items
             if item.error is not None:
@@ -274,8 +274,8 @@ class Transit:
         return answer._replace(retry_after=retry_after)
 
     def _answered(
-        self, call: Call, data: Members, status: int = 200, warnings: Sequence[str] = (), shown: int = 0
-    ) -> Response:
+        self, call: GatewayCall, data: Members, status: int = 200, warnings: Sequence[str] = (), shown: int = 0
+    ) -> GatewayResponse:
         document = {
             "request_id": call.id,
             "lease_id": "",
@@ -289,28 +289,30 @@ class Transit:
         }
         return self._logged(call, status, document, shown)
 
-    def _failed(self, call: Call, error: KeyquorumError, status: int = 0) -> Response:
+    def _failed(self, call: GatewayCall, error: KeyquorumError, status: int = 0) -> GatewayResponse:
         call.reason, call.failed = error.reason, call.items
         status = status or (error.status if isinstance(error, _NoRouteError) else status_of(error))
         return self._logged(call, status, {"errors": [str(error)]})._replace(retry_after=error.retry_after)
 
-    def _logged(self, call: Call, status: int, document: Mapping[str, object], shown: int = 0) -> Response:
+    def _logged(
+        self, call: GatewayCall, status: int, document: Mapping[str, object], shown: int = 0
+    ) -> GatewayResponse:
         """Only the caller gets the status ``shown``. It chose that, and could fill the metrics or mislead the log."""
         try:
             self._log.record(call, status)
         except UnavailableError as error:
             shown, document = 503, {"errors": [str(error)]}
-        return Response(shown or status, json.dumps(document).encode())
+        return GatewayResponse(shown or status, json.dumps(document).encode())
 
 
-def _token(head: Head) -> bytes:
+def _token(head: RequestHead) -> bytes:
     token = head.headers.get(b"x-vault-token", b"")
     if not token and head.headers.get(b"authorization", b"").startswith(b"Bearer "):
         token = head.headers[b"authorization"].removeprefix(b"Bearer ")
     return token.strip()
 
 
-def _releases(operation: str, key: ServedKey, items: Sequence[Item]) -> int:
+def _releases(operation: str, key: ServedKey, items: Sequence[TransitItem]) -> int:
     """What these items take from the owner's quota. With ``reuse``, the slot for new data belongs to no caller."""
     given = [each.data for each in items if each.error is None]
     to_decrypt = key.cipher._missing_keys(given) if operation in ("decrypt", "rewrap") else 0
@@ -318,7 +320,7 @@ def _releases(operation: str, key: ServedKey, items: Sequence[Item]) -> int:
     return to_decrypt + to_encrypt
 
 
-async def _one(operation: str, key: ServedKey, item: Item) -> Members:
+async def _one(operation: str, key: ServedKey, item: TransitItem) -> Members:
     cipher = key.cipher
     if operation == "decrypt":
         return _members(operation, item, await cipher.decrypt(item.data, item.associated))
@@ -333,7 +335,7 @@ async def _one(operation: str, key: ServedKey, item: Item) -> Members:
     return members
 
 
-async def _many(operation: str, key: ServedKey, items: Sequence[Item]) -> list[Members]:
+async def _many(operation: str, key: ServedKey, items: Sequence[TransitItem]) -> list[Members]:
     """The results in the order of the items. An item that fails gets its ``error``."""
     cipher = key.cipher
     method = {"encrypt": cipher.encrypt_many, "decrypt": cipher.decrypt_many, "rewrap": cipher.rewrap_many}[operation]
@@ -355,7 +357,7 @@ async def _many(operation: str, key: ServedKey, items: Sequence[Item]) -> list[M
     return results
 
 
-def _members(operation: str, item: Item, result: bytes) -> Members:
+def _members(operation: str, item: TransitItem, result: bytes) -> Members:
     if operation == "decrypt":
         return {"plaintext": b64encode(result).decode()}
     members = ciphertext_members(result)

@@ -32,7 +32,7 @@ _BATCH: Final = frozenset({"batch_input", "partial_failure_response_code"})
 
 
 @dataclass(slots=True)
-class Item:
+class TransitItem:
     """One plaintext or ciphertext, or the size of a data key. ``epoch`` is the one that the caller demands, or 0."""
 
     data: bytes = b""
@@ -47,7 +47,7 @@ class Item:
 class TransitRequest:
     """``partial_status`` is for a batch in which only some items fail; 0 means the status of their errors."""
 
-    items: list[Item]
+    items: list[TransitItem]
     batch: bool
     partial_status: int
     warnings: list[str]
@@ -123,8 +123,8 @@ def _warnings(ignored: set[str]) -> list[str]:
     return [f"the gateway ignored these fields: {', '.join(sorted(ignored))[:200]}"]
 
 
-def _item(operation: str, members: Mapping[str, object], derived: bool) -> Item:
-    item = Item()
+def _item(operation: str, members: Mapping[str, object], derived: bool) -> TransitItem:
+    item = TransitItem()
     try:
         item.reference = _text(members, "reference") or ""
         for name in _UNSUPPORTED:

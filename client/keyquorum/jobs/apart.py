@@ -22,7 +22,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.jobs.folders.attachments.file import FolderFile
@@ -76,7 +76,7 @@ class Apart:
 
     async def plan(
         self,
-        connection: Connection,
+        connection: ClientConnection,
         owner: LoadedKeys,
         record: KeyRecord,
         settings: JobSettings,
@@ -103,7 +103,7 @@ class Apart:
         return subjects, replace(settings, options=replace(settings.options, apart=sources))
 
     async def send(
-        self, connection: Connection, job: str, manifest: Manifest, progress: ProgressCallback
+        self, connection: ClientConnection, job: str, manifest: Manifest, progress: ProgressCallback
     ) -> tuple[JobFolder, tuple[Subject, ...]]:
         """Upload the parts that no earlier job has. Returns the files of the job's own bundle, and their digests."""
         if not self._notes:
@@ -146,7 +146,7 @@ class Apart:
         """Whether the job needs a part of another job."""
         return any(note.job for note in self._notes.values())
 
-    async def _find_or_take_turn(self, connection: Connection, kind: str, progress: ProgressCallback) -> None:
+    async def _find_or_take_turn(self, connection: ClientConnection, kind: str, progress: ProgressCallback) -> None:
         """Use the part of an earlier job, also if that is still being uploaded. Otherwise this task uploads it."""
         if await self._find(connection, kind):
             return
@@ -159,7 +159,7 @@ class Apart:
         if await self._find(connection, kind):
             turn.give_back()
 
-    async def _find(self, connection: Connection, kind: str) -> bool:
+    async def _find(self, connection: ClientConnection, kind: str) -> bool:
         own = self._notes[kind]
         for note in await asyncio.to_thread(self._load, self._names[kind]):
             if note.digests != own.digests:
@@ -174,7 +174,7 @@ class Apart:
     def _size(self, kind: str) -> int:
         return ciphertext_size(bundle_size((file.name, file.size) for file in self._files[kind]))
 
-    async def _is_stored(self, connection: Connection, job: str, kind: str) -> bool:
+    async def _is_stored(self, connection: ClientConnection, job: str, kind: str) -> bool:
         try:
             request = pb.StatArtifactRequest(job_id=job, kind=kind)
             state = hint(await connection.unary(connection.artifacts.Stat, request))

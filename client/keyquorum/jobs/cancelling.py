@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum_core.changes.owners import JobCancellation
@@ -89,12 +89,12 @@ async def _enter_cancellation(session: Session, owner: LoadedKeys, job_id: str) 
     value = JobCancellation(owner=owner.name, identity=owner.identity.public, job=job_id)
     try:
         content = await asyncio.to_thread(value.signed, owner.identity, roster, int(session.clock()))
-        with Report(Needs.LEDGER, "Repeat the command.") as report:
+        with CommandReport(RequiredOutcome.LEDGER, "Repeat the command.") as report:
             part = await report.enter(changes, content, f"the cancellation of job {job_id}", restricts=True)
     except KeyquorumError as error:
         _warn(job_id, f"{error.message}. Repeat the command when a quorum of custodians answers")
         return False
-    return part.reached(Needs.EVERYONE)
+    return part.reached(RequiredOutcome.EVERYONE)
 
 
 async def cancel_abandoned(cancel: Callable[[str], Awaitable[Job]], jobs: Iterable[str], cause: BaseException) -> None:

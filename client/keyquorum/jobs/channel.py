@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import grpc.aio
 
 from keyquorum.jobs.outcomes.verify import AttestedWorker
-from keyquorum_core.channel import Hello, RecordKind, Records
+from keyquorum_core.channel import ChannelRecords, Hello, RecordKind
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
@@ -22,7 +22,7 @@ from keyquorum_core.times import duration, moment
 from keyquorum_protos.v1.channels_pb2 import ChannelData
 from keyquorum_protos.v1.channels_pb2_grpc import ChannelsStub
 from keyquorum_runtime.caller.channel import HANDSHAKE_SECONDS, Channel, Stream
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 
 _OPEN_CHANNELS_SECONDS = 366 * 86400.0  # a connection is closed after its last channel
 
@@ -62,7 +62,7 @@ class AttestedChannel(Channel):
     """A channel that ends unless newer proofs arrive. Its user must keep receiving."""
 
     def __init__(
-        self, stream: Stream, records: Records, proven: Proven, verify: Verify, clock: Callable[[], float]
+        self, stream: Stream, records: ChannelRecords, proven: Proven, verify: Verify, clock: Callable[[], float]
     ) -> None:
         super().__init__(stream, records)
         self.proven = proven
@@ -93,7 +93,7 @@ class AttestedChannel(Channel):
             self._watch()
 
 
-class Dialer:
+class ChannelDialer:
     """Opens channels to one target. ``connect`` makes a new connection to the coordinator's address."""
 
     def __init__(
@@ -114,7 +114,7 @@ class Dialer:
         After :class:`UnavailableError`, the next attempt has a new connection: the worker can wait at another
         coordinator behind the same address."""
         connection = self._connection = self._connection or self._connect()
-        stream = Stream(as_claimed(ChannelsStub(connection).Connect()), self._explain)
+        stream = Stream(as_unverified(ChannelsStub(connection).Connect()), self._explain)
         try:
             return await self._handshake(stream, target, verify, owner)
         except BaseException as error:

@@ -14,7 +14,7 @@ from keyquorum_core.job.job_name import open_name
 from keyquorum_core.job.manifest import Manifest, job_id
 from keyquorum_core.release.key_request import open_owned
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
 ARRAY_INDEX = "KEYQUORUM_ARRAY_INDEX"
@@ -186,7 +186,11 @@ def own_manifest(envelope: bytes, owner: PublicIdentity, expected_id: str | None
 
 
 def job_from_wire(
-    claimed: Claimed[pb.Job], owner: PublicIdentity, expected_id: str | None = None, *, reader: Identity | None = None
+    claimed: UnverifiedValue[pb.Job],
+    owner: PublicIdentity,
+    expected_id: str | None = None,
+    *,
+    reader: Identity | None = None,
 ) -> Job:
     """Verify a job from the coordinator. Raises the errors of :func:`own_manifest`, and :class:`RefusedError`
     (``WRONG_JOB``) if the job's id, owner or key differ from the manifest. ``reader`` decrypts the name."""
@@ -238,7 +242,7 @@ def name_of(sealed: bytes, reader: Identity | None, job: str) -> str:
         return ""
 
 
-def event_from_wire(claimed: Claimed[pb.JobEvent], after: int) -> JobEvent:
+def event_from_wire(claimed: UnverifiedValue[pb.JobEvent], after: int) -> JobEvent:
     """Read the event after sequence number ``after``. Raises :class:`RefusedError` (``STATE``) if its number is not
     higher."""
     message = shown(claimed)

@@ -15,12 +15,12 @@ from typing import Any
 
 from keyquorum.cluster.arguments import Duration, JobId, Time, command, job_id_of, seconds, unix_time, words, wrong
 from keyquorum.cluster.asking import gather
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.heirs import order_deletion
 from keyquorum.cluster.keys import UNCONFIRMED, KeyRecord, MadeFor
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
-from keyquorum.cluster.session import ChangedError, Session
+from keyquorum.cluster.session import ClusterChangedError, Session
 from keyquorum.data.sealed.opening import open_header
 from keyquorum.jobs.apart import Apart, forget_parts
 from keyquorum.jobs.arrays import ArrayFolder, indexes_of, submit_all
@@ -51,7 +51,7 @@ from keyquorum.jobs.outcomes.verify import (
 from keyquorum.jobs.packed import packing as packed
 from keyquorum.jobs.privacy import choose_form
 from keyquorum.jobs.private_parts import PrivateParts
-from keyquorum.jobs.queue import list_jobs, priority_of, require_kept
+from keyquorum.jobs.queue import list_jobs, priority_of, require_retained
 from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, key_for_team, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
@@ -72,7 +72,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import job_request, peek_request, sign_key_request
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, part, shown, to_verify
 from keyquorum_runtime.tracing import ROOT, Span
 
 _LOG = logging.getLogger("keyquorum")
@@ -232,7 +232,7 @@ class JobMethods:
         """The job that has the order's idempotency key."""
         if order.idempotency is None:
             return None
-        with Connection.waiting(order.end or time.time() + DEFAULT_WINDOW):
+        with ClientConnection.waiting(order.end or time.time() + DEFAULT_WINDOW):
             job = await order.idempotency.committed_job(self._session, order.report)
         if job is None:
             return None
@@ -293,7 +293,7 @@ class JobMethods:
             await epoch.require_confirmed()  # with a new roster, an heir can turn out to be a delegate
             try:
                 new_key = await key_for_team(self._session, record)
-            except ChangedError as error:
+            except ClusterChangedError as error:
                 raise OutdatedError(error) from None
             root = new_key.root
             owner = await self._session.unlocked("owner")  # with a workload's present token
@@ -421,7 +421,7 @@ class JobMethods:
         if not in_one_call:
             accepted = await connection.unary(connection.jobs.Submit, request, waits=waits)
             job_from_wire(accepted, owner.owner_identity, job.job_id)
-            require_kept(request, accepted)
+            require_retained(request, accepted)
             small = hint(accepted).small_bytes
         recipient, sign = await self._recipient(owner, prepared.manifest, job.job_id)
         answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
@@ -639,10 +639,10 @@ class JobMethods:
             early = await self._outcome_soon(job)
         if early is None:
             await self._wait(job, timeout, progress or silent, time.monotonic() - began)
-        with Span("client", "result", job), Connection.waiting(until):
+        with Span("client", "result", job), ClientConnection.waiting(until):
             return await self.result_now(job, progress or silent, early=early)
 
-    async def _outcome_soon(self, job_id: str) -> Claimed[pb.Outcome] | None:
+    async def _outcome_soon(self, job_id: str) -> UnverifiedValue[pb.Outcome] | None:
         """The outcome of a job that ends within a moment. Otherwise None: watching it then shows any error."""
         connection = self._session.connection("owner")
         request = pb.GetOutcomeRequest(job_id=job_id, small=["log", "result"], wait=True)
@@ -653,7 +653,12 @@ class JobMethods:
         return message if hint(message).leaf_proof else None
 
     async def result_now(
-        self, job_id: str, report: ProgressCallback, *, only_log: bool = False, early: Claimed[pb.Outcome] | None = None
+        self,
+        job_id: str,
+        report: ProgressCallback,
+        *,
+        only_log: bool = False,
+        early: UnverifiedValue[pb.Outcome] | None = None,
     ) -> Result:
         """As :meth:`result`, for a job that has ended. With ``only_log``, the output files are not fetched. ``early``
         is its outcome, if that has come already."""
@@ -713,7 +718,7 @@ class JobMethods:
             now=int(self._session.clock()),
         )
 
-    async def _release(self, connection: Connection, job_id: str) -> Claimed[pb.Outcome]:
+    async def _release(self, connection: ClientConnection, job_id: str) -> UnverifiedValue[pb.Outcome]:
         """The latest release to a worker. Waits up to :data:`COSIGNED_SECONDS` for its proof from the ledger."""
         until = time.monotonic() + COSIGNED_SECONDS
         pause = 0.05
@@ -731,7 +736,9 @@ class JobMethods:
             await asyncio.sleep(pause)
             pause = min(1.0, 2 * pause)
 
-    async def _outcome(self, connection: Connection, job_id: str, small: Sequence[str] = ()) -> Claimed[pb.Outcome]:
+    async def _outcome(
+        self, connection: ClientConnection, job_id: str, small: Sequence[str] = ()
+    ) -> UnverifiedValue[pb.Outcome]:
         """The job's outcome, with the artifacts of the kinds in ``small`` if they are small. Waits up to
         :data:`COSIGNED_SECONDS` for the release's proof from the ledger."""
         until = time.monotonic() + COSIGNED_SECONDS
@@ -754,7 +761,7 @@ class JobMethods:
 
     async def _job_key(
         self,
-        connection: Connection,
+        connection: ClientConnection,
         outcome: VerifiedOutcome | VerifiedRelease | OpenedJob,
         owner: LoadedKeys,
         report: ProgressCallback,

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
@@ -35,7 +35,7 @@ class OutdatedError(Exception):
 class NewestEpoch:
     """The question of one submit, which is sent at once. Only with ``early``, work begins before its answer."""
 
-    def __init__(self, session: Session, connection: Connection, key_id: str, *, early: bool) -> None:
+    def __init__(self, session: Session, connection: ClientConnection, key_id: str, *, early: bool) -> None:
         self._session, self._connection = session, connection
         self._roster = session.profile.roster
         self._assumed = session.last_newest(key_id) if early else None

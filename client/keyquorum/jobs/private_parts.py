@@ -19,7 +19,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import silent
 from keyquorum.jobs.job import Job
 from keyquorum.jobs.outcomes.verify import OpenedJob, VerifiedOutcome
@@ -60,7 +60,7 @@ class PrivateParts:
         return replace(job, manifest=self._whole(job.id, job.signed, identity))
 
     async def of_result(
-        self, connection: Connection, outcome: VerifiedOutcome | OpenedJob, key: DerivedKey, identity: Identity
+        self, connection: ClientConnection, outcome: VerifiedOutcome | OpenedJob, key: DerivedKey, identity: Identity
     ) -> Manifest:
         """The whole manifest. If this machine lacks the private part, it reads the beginning of the bundle."""
         job, manifest = outcome.binding.job_id, outcome.manifest
@@ -94,7 +94,7 @@ class _Enough(Exception):  # noqa: N818 - not an error
     pass
 
 
-async def _head_of_bundle(connection: Connection, outcome: VerifiedOutcome | OpenedJob) -> bytes:
+async def _head_of_bundle(connection: ClientConnection, outcome: VerifiedOutcome | OpenedJob) -> bytes:
     head, opening = bytearray(), outcome.opening
 
     async def take(data: bytes) -> None:

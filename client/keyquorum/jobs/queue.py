@@ -6,14 +6,14 @@ import asyncio
 import unicodedata
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs.job import Job, job_from_wire, name_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, parts, to_verify
 
 _PAGE = 1000
 _MOST_SEARCHED = 100_000  # a coordinator could list jobs without end
@@ -26,7 +26,7 @@ def priority_of(value: int) -> int:
     return int(value)
 
 
-def require_kept(request: pb.SubmitRequest, accepted: Claimed[pb.Job]) -> None:
+def require_retained(request: pb.SubmitRequest, accepted: UnverifiedValue[pb.Job]) -> None:
     """Raises ``UNSUPPORTED`` if the coordinator has ignored a part of the request."""
     job = hint(accepted)
     if job.priority != request.priority:
@@ -38,7 +38,7 @@ def require_kept(request: pb.SubmitRequest, accepted: Claimed[pb.Job]) -> None:
 
 
 async def list_jobs(
-    connection: Connection, owner: LoadedKeys, limit: int, after: str, search: str = ""
+    connection: ClientConnection, owner: LoadedKeys, limit: int, after: str, search: str = ""
 ) -> tuple[Job, ...]:
     """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those after this job in the list.
 
@@ -77,8 +77,8 @@ async def list_jobs(
     return tuple(found)
 
 
-def _verified(messages: list[Claimed[pb.Job]], owner: LoadedKeys, words: list[str]) -> list[Job]:
-    def identity_of(message: Claimed[pb.Job]) -> PublicIdentity:
+def _verified(messages: list[UnverifiedValue[pb.Job]], owner: LoadedKeys, words: list[str]) -> list[Job]:
+    def identity_of(message: UnverifiedValue[pb.Job]) -> PublicIdentity:
         claimed = peek_manifest(to_verify(message).manifest)
         return claimed.owner_identity if claimed.owner == owner.name else owner.owner_identity
 

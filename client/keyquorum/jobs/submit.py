@@ -14,7 +14,7 @@ from pathlib import Path
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.asking import CLOCK_SKEW
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.cluster.session import Session
@@ -33,11 +33,11 @@ from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import PRIVATE
-from keyquorum_core.job.candidates import Candidate
+from keyquorum_core.job.candidates import CandidateKey
 from keyquorum_core.job.manifest import (
     MAX_LIFETIME,
+    KeyCommitment,
     Manifest,
-    Opening,
     Resources,
     Subject,
     job_id,
@@ -52,7 +52,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.times import between, moment
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.rpc.claimed import Claimed
+from keyquorum_runtime.rpc.claimed import UnverifiedValue
 
 DEFAULT_WINDOW = 24 * 3600
 _MOST_ENCLOSED = 1 << 20
@@ -192,14 +192,14 @@ def resources_of(given: object, base: Resources) -> Resources | None:
 
 
 async def send(
-    connection: Connection,
+    connection: ClientConnection,
     owner: LoadedKeys,
     prepared: PreparedJob,
     apart: Apart,
     key: DerivedKey,
     progress: ProgressCallback,
     confirmed: bool,
-    candidates: tuple[Candidate, ...] = (),
+    candidates: tuple[CandidateKey, ...] = (),
     small_bytes: int = 0,
     committing: Callable[[], None] = lambda: None,
 ) -> Job:
@@ -210,8 +210,8 @@ async def send(
     whole = prepared.whole or prepared.manifest
     folder, subjects = prepared.bundle(*await apart.send(connection, job, whole, progress))
 
-    async def commit(bundle: EncryptedFolder, enclosed: bytes = b"") -> Claimed[pb.Job]:
-        opening = Opening(
+    async def commit(bundle: EncryptedFolder, enclosed: bytes = b"") -> UnverifiedValue[pb.Job]:
+        opening = KeyCommitment(
             job_id=job,
             key_check=key.key_check.hex(),
             bundle_sha256=bundle.sha256.hex(),

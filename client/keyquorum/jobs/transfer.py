@@ -17,11 +17,11 @@ from typing import Protocol
 import grpc
 import grpc.aio
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import WAITING, Progress, ProgressCallback, Stage
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.caller.transfer import Pieces, Transfer
+from keyquorum_runtime.caller.transfer import ArtifactTransfer, Pieces
 from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import Backoff
 
@@ -53,7 +53,7 @@ def waiting(stage: Stage, total: int, progress: ProgressCallback) -> Callable[[K
     return report
 
 
-def _fault(connection: Connection, error: grpc.aio.AioRpcError) -> KeyquorumError:
+def _fault(connection: ClientConnection, error: grpc.aio.AioRpcError) -> KeyquorumError:
     """The error of a failed call. If the connection failed, the error is always a temporary one."""
     meant = connection.error(error)
     if meant.reason is Reason.STATE and "committed" in meant.details:  # a part arrived late, or was lost
@@ -62,7 +62,7 @@ def _fault(connection: Connection, error: grpc.aio.AioRpcError) -> KeyquorumErro
 
 
 async def upload(
-    connection: Connection,
+    connection: ClientConnection,
     job_id: str,
     kind: str,
     source: Outgoing,
@@ -79,7 +79,7 @@ async def upload(
     size = source.size
     furthest = outdated = -1
     waits = waiting(Stage.UPLOAD, size, progress)
-    transfer = Transfer(connection, job_id, kind, backoff=backoff, waits=waits, stall_seconds=STALL_SECONDS)
+    transfer = ArtifactTransfer(connection, job_id, kind, backoff=backoff, waits=waits, stall_seconds=STALL_SECONDS)
 
     async def attempt() -> pb.ArtifactState:
         nonlocal furthest, outdated
@@ -113,7 +113,7 @@ def _other_upload(kind: str, size: int, committed: int) -> RefusedError:
 
 
 async def download(
-    connection: Connection,
+    connection: ClientConnection,
     job_id: str,
     kind: str,
     write: Callable[[bytes], Awaitable[None]],
@@ -145,5 +145,5 @@ async def download(
     if 0 < len(small) == size and hashlib.sha256(small).digest() == sha256:
         await take(small)
         return
-    transfer = Transfer(connection, job_id, kind, backoff=backoff, waits=waits, stall_seconds=STALL_SECONDS)
+    transfer = ArtifactTransfer(connection, job_id, kind, backoff=backoff, waits=waits, stall_seconds=STALL_SECONDS)
     await transfer.download(size, sha256, "the worker", take)

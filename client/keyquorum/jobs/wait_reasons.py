@@ -6,7 +6,7 @@ import asyncio
 import logging
 from typing import Final
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import WAITING, Progress, ProgressCallback
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -19,7 +19,7 @@ _LONGEST_SECONDS: Final = 60.0
 _ANSWER_SECONDS: Final = 2.0
 
 
-async def reason_of(connection: Connection, job_id: str) -> str:
+async def reason_of(connection: ClientConnection, job_id: str) -> str:
     """What the job waits for. Empty if it runs, or if the coordinator does not answer at once."""
     try:
         job = await connection.once(connection.jobs.Get, pb.GetJobRequest(job_id=job_id), timeout=_ANSWER_SECONDS)
@@ -28,7 +28,7 @@ async def reason_of(connection: Connection, job_id: str) -> str:
     return printable(shown(job).waits_for[:2048])
 
 
-async def log_reasons(connection: Connection, job_id: str) -> None:
+async def log_reasons(connection: ClientConnection, job_id: str) -> None:
     """Warns of each new reason. Runs until it is cancelled."""
     pause, logged = FIRST_SECONDS, ""
     while True:

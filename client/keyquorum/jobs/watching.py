@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import grpc.aio
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs.job import JobEvent, event_from_wire
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -18,7 +18,7 @@ from keyquorum_runtime.rpc.retry import Backoff, may_pass
 _SILENT_SECONDS = 60.0
 
 
-async def events_of(connection: Connection, job_id: str, after: int) -> AsyncGenerator[JobEvent, None]:
+async def events_of(connection: ClientConnection, job_id: str, after: int) -> AsyncGenerator[JobEvent, None]:
     """The job's events after the sequence number ``after``, up to its end."""
     skipped = read = after
     backoff, silent = connection.backoff(until=math.inf), Backoff(_SILENT_SECONDS)

@@ -9,14 +9,14 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, ignored
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, ignored
 
 
 class OlderNewEpoch(NewEpoch):
     def ask_with(self, request: pb.RunCeremonyRequest) -> None:
         pass
 
-    async def take(self, claimed: Claimed[pb.CeremonyEvent]) -> None:
+    async def take(self, claimed: UnverifiedValue[pb.CeremonyEvent]) -> None:
         ignored(claimed)
 
     async def confirm(self, made: EpochCertificate, record: KeyRecord, *, may_be_repeated: bool) -> KeyRecord:

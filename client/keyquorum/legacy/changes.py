@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from keyquorum.cluster.changes import Changes, Reading
-from keyquorum_core.changes.agreement import Stated, Statements
+from keyquorum.cluster.changes import ClusterChanges, Reading
+from keyquorum_core.changes.agreement import LedgerStatements, StatedChange
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 
 
-class _NoStatements(Statements):
+class _NoStatements(LedgerStatements):
     """Each topic is empty. On everything else, no quorum agrees."""
 
-    def newest(self, topic: Topic) -> Stated:
-        return Stated("", "")
+    def newest(self, topic: Topic) -> StatedChange:
+        return StatedChange("", "")
 
-    def decided(self, topic: Topic) -> Stated:
-        return Stated("", "")
+    def decided(self, topic: Topic) -> StatedChange:
+        return StatedChange("", "")
 
     def fingerprint_of(self, name: str) -> str:
         raise RefusedError(
@@ -29,7 +29,7 @@ class _NoStatements(Statements):
         )
 
 
-class NoChanges(Changes):
+class NoChanges(ClusterChanges):
     """Answers without a call. It refuses to enter a change."""
 
     async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
@@ -37,16 +37,16 @@ class NoChanges(Changes):
 
     async def about_keys(
         self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str], *, quorum_only: bool = False
-    ) -> Statements:
+    ) -> LedgerStatements:
         return self._nothing()
 
-    async def about_subject(self, subject: str) -> Statements:
+    async def about_subject(self, subject: str) -> LedgerStatements:
         return self._nothing()
 
     async def about_owner(self, name: str) -> Reading:
         return Reading(self._nothing(), {})
 
-    def _nothing(self) -> Statements:
+    def _nothing(self) -> LedgerStatements:
         return _NoStatements(self._profile.roster, Question("0" * 32), {}, {})
 
     def _question(self, topics: Iterable[Topic], changes: Iterable[str]) -> Question:

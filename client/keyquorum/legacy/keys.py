@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.held_epochs import KeyLists
 from keyquorum.cluster.keys import KeyRecord, KeyStates
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 
 
 class OlderKeyStates(KeyStates):
-    def as_stated(self, found: KeyRecord, statements: Statements) -> tuple[KeyRecord, bool]:
+    def as_stated(self, found: KeyRecord, statements: LedgerStatements) -> tuple[KeyRecord, bool]:
         return found, True
 
     def may_still_be_newest(self, known: KeyRecord) -> bool:
@@ -20,11 +20,11 @@ class OlderKeyStates(KeyStates):
     def has_earlier_rule(self, known: KeyRecord) -> bool:
         return False
 
-    async def of_present_committee(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord | None:
+    async def of_present_committee(self, connection: ClientConnection, key_id: str, epoch: int) -> KeyRecord | None:
         return None
 
     async def with_newest(
-        self, connection: Connection, key_id: str, listed: Sequence[KeyRecord]
+        self, connection: ClientConnection, key_id: str, listed: Sequence[KeyRecord]
     ) -> tuple[KeyRecord, ...]:
         return tuple(listed)
 

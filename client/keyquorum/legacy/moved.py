@@ -77,18 +77,44 @@ MODULES: Final = {
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum.admin.audit.events": {
+        "Event": "keyquorum.admin.audit.events:MonitorEvent",
         "Kind": "keyquorum.admin.audit.events:EventKind",
     },
+    "keyquorum.admin.audit.facts": {
+        "Facts": "keyquorum.admin.audit.facts:AuditFacts",
+        "Row": "keyquorum.admin.audit.facts:EntryRow",
+    },
     "keyquorum.admin.audit.page": {
+        "Listing": "keyquorum.admin.audit.page:EntryTable",
         "STYLE": "keyquorum.admin.report_pages:STYLE",
+        "Scope": "keyquorum.admin.audit.page:ReportScope",
         "table": "keyquorum.admin.report_pages:table",
         "time_of": "keyquorum.admin.report_pages:time_of",
+    },
+    "keyquorum.admin.audit.report": {
+        "Report": "keyquorum.admin.audit.report:AuditReport",
+    },
+    "keyquorum.admin.audit.summary": {
+        "Summary": "keyquorum.admin.audit.summary:AuditSummary",
+    },
+    "keyquorum.admin.collateral.folder": {
+        "Folder": "keyquorum.admin.collateral.folder:CollateralFolder",
+    },
+    "keyquorum.admin.collateral.refresh": {
+        "Round": "keyquorum.admin.collateral.refresh:RefreshRound",
     },
     "keyquorum.admin.inbox.items": {
         "Tray": "keyquorum.admin.inbox.items:OperatorView",
     },
+    "keyquorum.admin.operators.ceremonies": {
+        "Ceremonies": "keyquorum.admin.operators.ceremonies:CeremonyClient",
+    },
     "keyquorum.admin.operators.drills": {
+        "Drills": "keyquorum.admin.operators.drills:DrillClient",
         "Finished": "keyquorum.admin.operators.drills:FinishedDrill",
+    },
+    "keyquorum.admin.operators.policies": {
+        "Source": "keyquorum.admin.operators.policies:PolicySource",
     },
     "keyquorum.admin.operators.revocations": {
         "Held": "keyquorum.admin.operators.revocations:HeldRevocations",
@@ -102,14 +128,52 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "operators_file": "keyquorum_core.operators.roster:operators_file",
         "pins_of": "keyquorum.cluster.profile:pins_of",
     },
+    "keyquorum.admin.renewal": {
+        "Change": "keyquorum.admin.renewal:RekeyChange",
+    },
     "keyquorum.admin.status.findings": {
         "Finding": "keyquorum_runtime.outlook.findings:Finding",
+    },
+    "keyquorum.admin.status.health": {
+        "Drill": "keyquorum.admin.status.health:DrillHistory",
+        "OperatorRecovery": "keyquorum.admin.status.health:OperatorRecoveryNotice",
     },
     "keyquorum.cluster.arguments": {
         "UNITS": "keyquorum_core.times:UNITS",
     },
+    "keyquorum.cluster.connection": {
+        "Connection": "keyquorum.cluster.connection:ClientConnection",
+    },
+    "keyquorum.cluster.files.outputs": {
+        "Outputs": "keyquorum.cluster.files.outputs:PendingFiles",
+    },
+    "keyquorum.cluster.ledger.decision": {
+        "Decision": "keyquorum.cluster.ledger.decision:CommitStatus",
+    },
+    "keyquorum.cluster.ledger.proving": {
+        "LoggedLeaf": "keyquorum.cluster.ledger.proving:LoggedEntry",
+    },
+    "keyquorum.cluster.ledger.verification": {
+        "Verified": "keyquorum.cluster.ledger.verification:VerifiedLog",
+    },
+    "keyquorum.cluster.opened": {
+        "Opened": "keyquorum.cluster.opened:ClosingCoroutine",
+    },
     "keyquorum.cluster.session": {
         "ClusterClient": "keyquorum.aio:AsyncClient",
+    },
+    "keyquorum.console.caller": {
+        "Caller": "keyquorum.console.caller:ConsoleUser",
+    },
+    "keyquorum.console.followed_jobs": {
+        "Followed": "keyquorum.console.followed_jobs:FollowedJob",
+        "Following": "keyquorum.console.followed_jobs:FollowedJobs",
+    },
+    "keyquorum.console.guard": {
+        "Guard": "keyquorum.console.guard:ConsoleGuard",
+    },
+    "keyquorum.console.views": {
+        "Views": "keyquorum.console.views:ConsolePages",
     },
     "keyquorum.data.encryption": {
         "in_thread": "keyquorum.data.formats.threads:in_thread",
@@ -126,6 +190,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "keyquorum.data.storage_methods": {
         "StorageClient": "keyquorum.aio:AsyncClient",
+    },
+    "keyquorum.data.store": {
+        "Entry": "keyquorum.data.store:StoredDataSet",
     },
     "keyquorum.jobs.folders.folder": {
         "FolderFile": "keyquorum.jobs.folders.attachments.file:FolderFile",
@@ -145,7 +212,22 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "MappingWriter": "keyquorum.prepare.mapping_writer:MappingWriter",
         "read_header": "keyquorum.data.formats.mapping_header:read_header",
     },
+    "keyquorum.prepare.pipeline": {
+        "KeySettings": "keyquorum.prepare.pipeline:PipelineKeySettings",
+    },
+    "keyquorum.prepare.reading.grid": {
+        "Block": "keyquorum.prepare.reading.grid:RowBlock",
+    },
+    "keyquorum.prepare.reading.table": {
+        "Request": "keyquorum.prepare.reading.table:ColumnRequest",
+    },
+    "keyquorum.prepare.reading.unpacking": {
+        "Allowance": "keyquorum.prepare.reading.unpacking:UnpackingLimit",
+    },
     "keyquorum.prepare.running": {
         "Prepared": "keyquorum.prepare.result:PreparedData",
+    },
+    "keyquorum.prepare.writing": {
+        "Sink": "keyquorum.prepare.writing:BatchSink",
     },
 }

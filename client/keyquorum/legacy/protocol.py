@@ -21,18 +21,18 @@ _T = TypeVar("_T")
 _Feature = Literal["approvals", "migrations", "reports of backups", "small secrets", "teams", "transfers", "workloads"]
 
 OLDER_PARTS: Final = {
-    "Changes": "keyquorum.legacy.changes:NoChanges",
+    "ClusterChanges": "keyquorum.legacy.changes:NoChanges",
     "KeyLists": "keyquorum.legacy.keys:OlderKeyLists",
     "KeyStates": "keyquorum.legacy.keys:OlderKeyStates",
     "NewEpoch": "keyquorum.legacy.ceremonies:OlderNewEpoch",
-    "Notices": "keyquorum.legacy.receipts:OlderNotices",
+    "NoticeClient": "keyquorum.legacy.receipts:OlderNoticeClient",
     "Outcomes": "keyquorum.legacy.ceremonies:OlderOutcomes",
     "RevocationLists": "keyquorum.legacy.revocation_lists:OlderRevocationLists",
 }
 """The subclass that replaces each of today's classes. It is loaded when an older cluster first needs it."""
 
 
-class Protocol(NamedTuple):
+class ClientProtocol(NamedTuple):
     """What differs. The defaults are today's."""
 
     by_ledger: bool = True
@@ -80,8 +80,8 @@ class Protocol(NamedTuple):
             raise _refusal(feature)
 
 
-_TODAY: Final = Protocol()
-_OLDER: Final = Protocol(
+_TODAY: Final = ClientProtocol()
+_OLDER: Final = ClientProtocol(
     by_ledger=False,
     marks_new_data=False,
     confirms_sealing_keys=False,
@@ -101,7 +101,7 @@ _OLDER: Final = Protocol(
 )
 
 
-def protocol_of(roster: Roster) -> Protocol:
+def protocol_of(roster: Roster) -> ClientProtocol:
     return _TODAY if roster.cluster_id else _OLDER
 
 

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from keyquorum.cluster.report import Report
+from keyquorum.cluster.report import CommandReport
 from keyquorum.cluster.session import Session
-from keyquorum.data.notices import Notices
+from keyquorum.data.notices import NoticeClient
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import DataNotice
@@ -19,17 +19,17 @@ from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 
 
-class OlderNotices(Notices):
+class OlderNoticeClient(NoticeClient):
     async def require_epoch(self, key_id: str, epoch: int) -> None:
         """The custodians refuse a notice about an epoch that they lack."""
 
-    def shared_report(self) -> AbstractContextManager[Report | None]:
+    def shared_report(self) -> AbstractContextManager[CommandReport | None]:
         return nullcontext()
 
-    async def send(self, notices: Sequence[DataNotice], owner: LoadedKeys, report: Report | None) -> None:
+    async def send(self, notices: Sequence[DataNotice], owner: LoadedKeys, report: CommandReport | None) -> None:
         for notice in notices:
             await _record_notice(self._session, notice, owner)
 
@@ -65,7 +65,7 @@ async def revoke_grant(session: Session, grant_id: str) -> None:
 
 
 def require_receipts(
-    roster: Roster, revocation: GrantRevocation, claimed: Claimed[sealing_pb2.RevokeGrantResponse]
+    roster: Roster, revocation: GrantRevocation, claimed: UnverifiedValue[sealing_pb2.RevokeGrantResponse]
 ) -> None:
     """Raise :class:`UnavailableError` (``NO_QUORUM``) unless every custodian has signed a receipt."""
     answer = to_verify(claimed)

@@ -20,7 +20,7 @@ from keyquorum.legacy.protocol import protocol_of
 from keyquorum.prepare.budget import PrivacyLedger, ledger_path
 from keyquorum.prepare.epochs import register_mapping, warn_if_retired, warn_of_new_tokens
 from keyquorum.prepare.extra import require
-from keyquorum.prepare.pipeline import KeySettings, Pipeline, load_pipeline
+from keyquorum.prepare.pipeline import Pipeline, PipelineKeySettings, load_pipeline
 from keyquorum.sync import Client
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -107,7 +107,7 @@ def _owner(profile: Profile, passphrase: PassphraseSource) -> LoadedKeys:
 
 
 def _keys(
-    profile: Profile, passphrase: PassphraseSource, name: str, settings: KeySettings, progress: ProgressCallback
+    profile: Profile, passphrase: PassphraseSource, name: str, settings: PipelineKeySettings, progress: ProgressCallback
 ) -> PrepareKeys:
     from keyquorum.data.formats.mapping_header import MappingHeader
     from keyquorum.prepare.running import PrepareKeys
@@ -175,7 +175,7 @@ def detokenize(
         with Path(mapping).open("rb") as file:
             header = read_header(file)
             _check_owner(header, own.principal("owner").name)
-            settings = KeySettings(
+            settings = PipelineKeySettings(
                 header.key_id, header.classification, header.export_control, header.epoch, header.key_check
             )
             key = _keys(own, passphrase, header.name, settings, progress).mapping

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from keyquorum.cluster.files.keyfiles import PassphraseSource
-from keyquorum.cluster.files.marks import Mark
+from keyquorum.cluster.files.marks import VerifiedFact
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.formats.epochs import rewrap_before
 from keyquorum.data.formats.mapping_header import MappingHeader
@@ -34,7 +34,7 @@ def register_mapping(profile: Profile, passphrase: PassphraseSource, path: Path)
 
 def warn_of_new_tokens(profile: Profile, header: MappingHeader, *, is_pinned: bool) -> None:
     """Warns at this machine's first run of a pipeline after each rotation, unless the pipeline names its epoch."""
-    seen = Mark(profile.state_dir, b"tokens", header.to_bytes())
+    seen = VerifiedFact(profile.state_dir, b"tokens", header.to_bytes())
     if header.epoch > 1 and not is_pinned and not seen.is_set():
         _LOG.warning(
             "warning: key %s was rotated to epoch %d, so the same values now get other tokens and projections than in"

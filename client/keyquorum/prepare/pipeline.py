@@ -119,7 +119,7 @@ class Aggregate:
 
 
 @dataclass(frozen=True, slots=True)
-class KeySettings:
+class PipelineKeySettings:
     """The key for tokens and projections. If ``epoch`` is ``None``, the active epoch is used. ``key_check`` is hex."""
 
     key: str
@@ -140,7 +140,7 @@ class Pipeline:
     types: Mapping[str, str]
     projections: tuple[Projection, ...]
     aggregates: tuple[Aggregate, ...]
-    keys: KeySettings | None
+    keys: PipelineKeySettings | None
     input: InputSettings
 
     @property
@@ -413,10 +413,10 @@ def _epsilon(value: object, where: str) -> int:
     return int(micro)
 
 
-def _keys(fields: Fields) -> KeySettings:
+def _keys(fields: Fields) -> PipelineKeySettings:
     key = fields.text("key", max_length=64)
     check(KEY_ID, key, "key id")
-    settings = KeySettings(
+    settings = PipelineKeySettings(
         key=key,
         classification=fields.text("classification", max_length=32),
         export_control=fields.text("export_control", allow_empty=True) if "export_control" in fields else "",

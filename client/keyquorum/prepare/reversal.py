@@ -12,7 +12,7 @@ from keyquorum.cluster.files.outputs import outputs
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.prepare.input_settings import InputSettings
 from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import Request
+from keyquorum.prepare.reading.table import ColumnRequest
 from keyquorum.prepare.transforms import plain
 from keyquorum.prepare.writing import format_of, writing
 from keyquorum_core.errors import Reason, RefusedError
@@ -37,7 +37,7 @@ def replace_tokens(
     kind = format_of(output)
     row_bytes = 4 * len(columns) * max(map(len, table.values()), default=0)
     rows = 0
-    given = Input([source], Request(frozenset(columns), settings=_UNCHANGED))
+    given = Input([source], ColumnRequest(frozenset(columns), settings=_UNCHANGED))
     with outputs() as made:
         with writing(made.create(output), kind, restored(given.empty()).schema) as sink:
             for batch in given.batches(row_bytes):

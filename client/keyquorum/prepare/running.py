@@ -28,7 +28,7 @@ from keyquorum.prepare.extra import require
 from keyquorum.prepare.mapping_writer import MappingWriter
 from keyquorum.prepare.pipeline import Column, Drop, Generalise, Keep, Mask, Pipeline, Tokenize
 from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import Request
+from keyquorum.prepare.reading.table import ColumnRequest
 from keyquorum.prepare.reading.values import normalised
 from keyquorum.prepare.result import PreparedData, combined_digest
 from keyquorum.prepare.transforms import Tokenizer, check_type, generaliser, mask, plain, projector
@@ -71,7 +71,7 @@ def columns_out(pipeline: Pipeline) -> tuple[str, ...]:
 
 def open_input(pipeline: Pipeline, sources: Sequence[Path]) -> Input:
     """Checks that the pipeline fits the columns and types of all files. Raises what :func:`run` would raise."""
-    given = Input(sources, Request(pipeline.declared(), pipeline.read(), pipeline.types, pipeline.input))
+    given = Input(sources, ColumnRequest(pipeline.declared(), pipeline.read(), pipeline.types, pipeline.input))
     for name, what in pipeline.columns.items():
         if not isinstance(what, Drop):
             check_type(name, what, given.schema.field(name).type)

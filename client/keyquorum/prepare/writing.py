@@ -32,7 +32,7 @@ def format_of(path: Path) -> str:
     return found
 
 
-class Sink(Protocol):
+class BatchSink(Protocol):
     """A writer of batches."""
 
     def write_batch(self, batch: Any) -> None: ...
@@ -77,7 +77,7 @@ def _has_formula(column: Any) -> bool:
 
 
 @contextmanager
-def writing(file: BinaryIO, kind: str, schema: Any) -> Iterator[Sink]:
+def writing(file: BinaryIO, kind: str, schema: Any) -> Iterator[BatchSink]:
     """Opens a sink for batches with this schema. The file is complete if the block ends without an error."""
     try:
         writer: Any

@@ -17,7 +17,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from keyquorum.cluster.files.streams import open_file, writing
-from keyquorum.data.age.plugin import Conversation
+from keyquorum.data.age.plugin import AgeConversation
 from keyquorum.data.age.stanza import FILE_KEY_BYTES, TYPE, Stanza
 from keyquorum.recovery.locked import Locked, first_that_opens, require_owner
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -59,7 +59,7 @@ class AgeHeader:
                 raise _damaged()
         # A header's stanzas have the form of the messages to a plugin.
         source = io.BytesIO(text)
-        messages = Conversation(source, io.BytesIO())
+        messages = AgeConversation(source, io.BytesIO())
         stanzas = []
         while source.tell() < len(text):
             try:

@@ -19,7 +19,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.file import MAX_FILE
 from keyquorum_core.recovery.items import Item
-from keyquorum_core.recovery.request import Cover, Request, write_request
+from keyquorum_core.recovery.request import Cover, RecoveryRequest, write_request
 from keyquorum_runtime.disk.atomic import publish, replace_file, sync_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -27,7 +27,7 @@ _MAX_OUTPUTS: Final = 1 << 30
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RecoveryOutcome:
     """What became of one piece of data. ``out`` exists unless there is an ``error``."""
 
     locked: Locked
@@ -74,9 +74,9 @@ class RecoveryFolder:
         write_new(self.request_file, file, mode=0o644)
         return cover
 
-    def request(self) -> Request:
-        """Raises ``NOT_FOUND``, ``UNKNOWN_OWNER``, and the errors of :meth:`Request.open`."""
-        request = Request.open(read_bytes(self.request_file, "the request", MAX_FILE))
+    def request(self) -> RecoveryRequest:
+        """Raises ``NOT_FOUND``, ``UNKNOWN_OWNER``, and the errors of :meth:`RecoveryRequest.open`."""
+        request = RecoveryRequest.open(read_bytes(self.request_file, "the request", MAX_FILE))
         cover = request.cover
         if (cover.owner, cover.owner_identity) != (self._owner.name, self._owner.identity.public):
             raise RefusedError(
@@ -86,7 +86,7 @@ class RecoveryFolder:
             )
         return request
 
-    def one_time_key(self, request: Request) -> RecipientKey:
+    def one_time_key(self, request: RecoveryRequest) -> RecipientKey:
         """Raises ``NOT_FOUND`` and ``UNSEAL``."""
         if not self.key_file.exists():
             message = f"{self.key_file} is gone: it is deleted when everything is decrypted"
@@ -94,7 +94,7 @@ class RecoveryFolder:
         sealed = read_bytes(self.key_file, "the one-time key")
         return RecipientKey.from_seed_bytes(self._owner.recipient.open(sealed, _info(request.cover)))
 
-    def open(self, wanted: Sequence[Locked], keys: Keys) -> Iterator[Outcome]:
+    def open(self, wanted: Sequence[Locked], keys: Keys) -> Iterator[RecoveryOutcome]:
         """Writes each plaintext that is not there yet. One that fails does not stop the others."""
         with exclusive(self._outputs_file, "recovery"):
             sources = self._outputs()
@@ -105,16 +105,16 @@ class RecoveryFolder:
                 if not locked.confirmed or not self._has(locked.name):  # other answers can give another key
                     yield self._write(locked, keys, out)
                 elif sources.get(locked.name) == locked.source:
-                    yield Outcome(locked, out, ["it was there already"])
+                    yield RecoveryOutcome(locked, out, ["it was there already"])
                 else:
                     error = StateError(Reason.EXISTS, f"{out} is from other data", next_step="Move or rename it first.")
-                    yield Outcome(locked, out, error=error)
+                    yield RecoveryOutcome(locked, out, error=error)
 
     def omitted(self, wanted: Sequence[Locked]) -> list[str]:
         """The outputs that were asked for, are not open, and are not among ``wanted``."""
         return sorted(name for name in self._outputs().keys() - {each.name for each in wanted} if not self._has(name))
 
-    def finish(self, request: Request, outcomes: Sequence[Outcome]) -> bool:
+    def finish(self, request: RecoveryRequest, outcomes: Sequence[RecoveryOutcome]) -> bool:
         """Deletes the one-time key if everything that was asked for is open and confirmed. Returns whether it did."""
         wanted = [outcome.locked for outcome in outcomes]
         if self.omitted(wanted) or not all(outcome.is_final for outcome in outcomes):
@@ -127,7 +127,7 @@ class RecoveryFolder:
             raise UnavailableError(Reason.STORAGE, f"{self.key_file} can't be deleted", actual=error.strerror) from None
         return True
 
-    def _write(self, locked: Locked, keys: Keys, out: Path) -> Outcome:
+    def _write(self, locked: Locked, keys: Keys, out: Path) -> RecoveryOutcome:
         """An output gets its name only when all of it is on the disk, because a later run trusts that name."""
         staged = self._partial / out.name
         try:
@@ -140,13 +140,13 @@ class RecoveryFolder:
             _make_folder(out.parent)
             publish(staged, out)
         except KeyquorumError as error:
-            return Outcome(locked, out, error=error)
+            return RecoveryOutcome(locked, out, error=error)
         except OSError as error:
             unwritable = UnavailableError(Reason.STORAGE, f"{out} can't be written", actual=error.strerror)
-            return Outcome(locked, out, error=unwritable)
+            return RecoveryOutcome(locked, out, error=unwritable)
         finally:
             shutil.rmtree(self._partial, ignore_errors=True)
-        return Outcome(locked, out, remarks)
+        return RecoveryOutcome(locked, out, remarks)
 
     def _has(self, name: str) -> bool:
         return os.path.lexists(self._opened / name)
@@ -164,7 +164,7 @@ class RecoveryFolder:
     def _items(self, wanted: Sequence[Locked]) -> dict[bytes, Item]:
         return {item.context(self._owner.name): item for locked in wanted for item in locked.items}
 
-    def _contexts(self, request: Request) -> set[bytes]:
+    def _contexts(self, request: RecoveryRequest) -> set[bytes]:
         return {item.context(self._owner.name) for item in request.items}
 
 

@@ -16,7 +16,7 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import SlotItem
 from keyquorum_core.release.ciphertext import VERSION, Header, SlotKey
-from keyquorum_core.release.slots import Scope
+from keyquorum_core.release.slots import SlotScope
 from keyquorum_runtime.disk.files import read_bytes
 
 _MAX_FILE: Final = 64 << 20
@@ -45,7 +45,7 @@ def locked_secrets(path: Path, name: str, owner: str, labels: Labels) -> Locked:
             "a small secret does not name its key",
             next_step="Give the --key, --classification and --name that encrypted it.",
         )
-    scope = Scope(labels.key, owner, labels.name, labels.classification, labels.export_control)
+    scope = SlotScope(labels.key, owner, labels.name, labels.classification, labels.export_control)
     for header in headers:
         header.require_scope(scope, scope.digest)
     items = tuple(

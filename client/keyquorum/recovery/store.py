@@ -32,8 +32,8 @@ from keyquorum_core.job.manifest import ResultStatement, open_result
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import JobKey, SealedKey
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_runtime.blocks.layout import Layout
-from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName, Row
+from keyquorum_runtime.blocks.layout import BlockLayout
+from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, RecordName, Row, StoreRecord
 from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -83,7 +83,7 @@ def _newest_records(store: Path) -> list[list[RecordName]]:
     return list(by_subject.values())
 
 
-def _most_advanced(store: Path, newest: RecordName, earlier: Sequence[RecordName]) -> Record:
+def _most_advanced(store: Path, newest: RecordName, earlier: Sequence[RecordName]) -> StoreRecord:
     """The newest record, unless an earlier one has a result or a rewrap that it lacks.
 
     That happens in two copies of the store that were joined, and that no coordinator has merged yet."""
@@ -96,7 +96,7 @@ def _most_advanced(store: Path, newest: RecordName, earlier: Sequence[RecordName
     return record
 
 
-def _is_ahead(kind: str, earlier: Record, later: Record) -> bool:
+def _is_ahead(kind: str, earlier: StoreRecord, later: StoreRecord) -> bool:
     old, new = (_rows(record, "jobs" if kind == "job" else "data_sets")[0] for record in (earlier, later))
     if kind == "job":
         return bool(old.get("statement")) and not new.get("statement")
@@ -105,11 +105,11 @@ def _is_ahead(kind: str, earlier: Record, later: Record) -> bool:
     return is_same_push and bool(old.get("complete")) and _column(old, "epoch", int) > _column(new, "epoch", int)
 
 
-def _read_record(store: Path, name: RecordName) -> Record:
-    return Record.parse(read_bytes(store / name.path, "a record", MAX_RECORD))
+def _read_record(store: Path, name: RecordName) -> StoreRecord:
+    return StoreRecord.parse(read_bytes(store / name.path, "a record", MAX_RECORD))
 
 
-def _data_set(store: Path, record: Record, owner: str, taken: Container[str]) -> Locked | None:
+def _data_set(store: Path, record: StoreRecord, owner: str, taken: Container[str]) -> Locked | None:
     if not record.tables:
         return None
     row = _rows(record, "data_sets")[0]
@@ -140,14 +140,14 @@ def _data_set(store: Path, record: Record, owner: str, taken: Container[str]) ->
 def _blocks(store: Path, header: DataSetHeader) -> list[Path]:
     """The files of a data set's body. The store can have other versions of a block, from interrupted pushes."""
     about = header.description
-    layout = Layout(header.digest, about.body_size, about.block_hash)
+    layout = BlockLayout(header.digest, about.body_size, about.block_hash)
     folder = store / layout.prefix
     listing = folder / str(layout.count) / about.body_sha256
     digests = read_bytes(listing, "the list of the data set's blocks", layout.size(layout.count))
     return [folder / str(index) / digests[32 * index : 32 * index + 32].hex() for index in range(layout.count)]
 
 
-def _job(store: Path, job_id: str, record: Record, owner: LoadedKeys) -> Locked | None:
+def _job(store: Path, job_id: str, record: StoreRecord, owner: LoadedKeys) -> Locked | None:
     if not record.tables:
         return None
     row = _rows(record, "jobs")[0]
@@ -223,7 +223,7 @@ def _key_of(job: OpenedJob, item: JobKey | SealedKey, keys: Keys) -> DerivedKey:
     return (candidates.job_key(combined, possible) if possible else combined).key
 
 
-def _parts(store: Path, job_id: str, kind: str, record: Record) -> list[Path]:
+def _parts(store: Path, job_id: str, kind: str, record: StoreRecord) -> list[Path]:
     """The files of an artifact, in order."""
     generation = _column(_rows(record, "artifacts", kind)[0], "generation", str)
     if not generation.isalnum():
@@ -243,7 +243,7 @@ def _save(kind: str, reader: DecryptingReader, folder: Path, most_bytes: int) ->
                 out.write(piece)
 
 
-def _rows(record: Record, table: str, kind: str | None = None) -> list[Row]:
+def _rows(record: StoreRecord, table: str, kind: str | None = None) -> list[Row]:
     rows = [row for row in record.tables.get(table, ()) if kind is None or row.get("kind") == kind]
     if not rows:
         raise _damaged(f"it has no {table}" + (f" for the {kind}" if kind else ""))

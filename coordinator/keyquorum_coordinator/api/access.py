@@ -23,7 +23,7 @@ from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.release.key_request import KeyRequest
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 _MIB = 1 << 20
 OUTPUT = ("result", "log")
@@ -36,7 +36,7 @@ class ArtifactAccess:
         self._jobs = jobs
         self._max_artifact = max_artifact_mib * _MIB
 
-    async def may_stat(self, peer: Peer, job_id: str, kind: str) -> StoredJob:
+    async def may_stat(self, peer: AuthenticatedPeer, job_id: str, kind: str) -> StoredJob:
         if peer.role == "worker":
             return await self._jobs.held(job_id, peer.name)
         job = require_owned(peer, await self._jobs.get(job_id))
@@ -45,14 +45,14 @@ class ArtifactAccess:
             raise RefusedError(Reason.ROLE, "only the job's workers may use the part of a rank", actual=kind)
         return job
 
-    async def may_upload(self, peer: Peer, job_id: str, kind: str) -> WriteRight:
+    async def may_upload(self, peer: AuthenticatedPeer, job_id: str, kind: str) -> WriteRight:
         """Owners write the bundle until the job is committed. The worker that holds the job writes the other kinds.
 
         The returned right is checked again in every transaction that changes the artifact, because an upload can take
         longer than the worker holds the job."""
         return self.write_right(peer, await self.may_stat(peer, job_id, kind), kind)
 
-    def write_right(self, peer: Peer, job: StoredJob, kind: str) -> WriteRight:
+    def write_right(self, peer: AuthenticatedPeer, job: StoredJob, kind: str) -> WriteRight:
         job_id = job.job_id
         allowed = (*OUTPUT, *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
         self._check_kind(kind, allowed, peer, "write", job)
@@ -67,13 +67,13 @@ class ArtifactAccess:
             return WriteRight(limit, lambda session: self._jobs.check_output_write(session, job_id, peer.name))
         return WriteRight(self._max_artifact, lambda session: self._jobs.check_bundle_write(session, job_id))
 
-    async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
+    async def may_download(self, peer: AuthenticatedPeer, job_id: str, kind: str) -> None:
         job = await self.may_stat(peer, job_id, kind)
         allowed = (SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else OUTPUT
         self._check_kind(kind, ("bundle", *allowed), peer, "read", job)
 
     @staticmethod
-    def _check_kind(kind: str, allowed: tuple[str, ...], peer: Peer, what: str, job: StoredJob) -> None:
+    def _check_kind(kind: str, allowed: tuple[str, ...], peer: AuthenticatedPeer, what: str, job: StoredJob) -> None:
         if peer.role == "worker" and kind in RANK_KINDS and RANK_KINDS[kind] < facts_of(job).manifest.options.nodes:
             return
         if kind not in allowed:
@@ -85,7 +85,7 @@ class ArtifactAccess:
             )
 
 
-def require_owned(peer: Peer, job: StoredJob) -> StoredJob:
+def require_owned(peer: AuthenticatedPeer, job: StoredJob) -> StoredJob:
     if job.owner != peer.name:
         raise not_found(job.job_id)
     # A delegate could cancel or follow jobs beyond its limits. Each call that names a job comes through here.
@@ -99,23 +99,25 @@ def _is_packed(manifest: Manifest) -> bool:
     return manifest.delegate is None and bool(manifest.options.sealed_key)
 
 
-def require_within_limits(peer: Peer, manifest: Manifest) -> None:
+def require_within_limits(peer: AuthenticatedPeer, manifest: Manifest) -> None:
     if peer.delegation is not None:
         peer.delegation.require_key(manifest.key_id)
         peer.delegation.require_classification(manifest.classification)
 
 
-def _is_own_job(peer: Peer, job: StoredJob) -> bool:
+def _is_own_job(peer: AuthenticatedPeer, job: StoredJob) -> bool:
     return getattr(facts_of(job).manifest.delegate, "name", "") == peer.actor
 
 
-def require_own_job(peer: Peer, job: StoredJob) -> None:
+def require_own_job(peer: AuthenticatedPeer, job: StoredJob) -> None:
     """If the caller is a delegate, the job is one of its own delegation."""
     if peer.delegation is not None and not _is_own_job(peer, job):
         raise only_the_teams_key(peer.name)
 
 
-def require_no_posing(delegation: Delegation, peer: Peer, claimed: Manifest | KeyRequest, now: int) -> None:
+def require_no_posing(
+    delegation: Delegation, peer: AuthenticatedPeer, claimed: Manifest | KeyRequest, now: int
+) -> None:
     """A delegate sends only what it or its team has signed. Admission verifies the signature afterwards."""
     # With an identity of its own, it could put jobs and leaves under its team's name.
     if claimed.owner_identity != peer.team:

@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
 
-from keyquorum_coordinator.api.delegates import Delegates
-from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_coordinator.api.delegates import DelegateAccess
+from keyquorum_coordinator.ledger.heirs import NameHolders
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.workloads import WORKLOAD
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 _OWN_BUSINESS: Final = (
     "/keyquorum.v1.Certificates/",
@@ -30,14 +30,16 @@ class Acting:
     """The guard's hook."""
 
     def __init__(
-        self, heirs: Heirs, delegates: Delegates, admit: Callable[[str], Awaitable[None]] | None = None
+        self, heirs: NameHolders, delegates: DelegateAccess, admit: Callable[[str], Awaitable[None]] | None = None
     ) -> None:
         """``admit`` gets each method first, and raises while the database would answer it wrongly."""
         self._admit = admit
         self._delegates = delegates
         self._heirs = heirs
 
-    async def __call__(self, peer: Peer, name: str, method: str, *, is_open: bool = False) -> Peer:
+    async def __call__(
+        self, peer: AuthenticatedPeer, name: str, method: str, *, is_open: bool = False
+    ) -> AuthenticatedPeer:
         """The caller as the services see it. ``name`` is the one that it wants to act for, or empty.
         ``is_open`` means that the call was admitted before.
 
@@ -60,7 +62,7 @@ class Acting:
                 return peer
             raise
 
-    async def _is_for_team(self, peer: Peer, name: str) -> bool:
+    async def _is_for_team(self, peer: AuthenticatedPeer, name: str) -> bool:
         """An heir can have a team under the name that it has inherited."""
         check(PRINCIPAL, name, "name to act for")
         if not await self._delegates.is_team(name):
@@ -68,7 +70,7 @@ class Acting:
         last = await self._heirs.of_name(name)
         return last is None or last.heir != peer.name
 
-    async def _owner(self, peer: Peer, name: str) -> Peer:
+    async def _owner(self, peer: AuthenticatedPeer, name: str) -> AuthenticatedPeer:
         check(PRINCIPAL, name, "name to act for")
         last = await self._heirs.of_name(name, sure=name != peer.name)
         if last is not None and last.heir == peer.name:

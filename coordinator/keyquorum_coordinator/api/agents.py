@@ -11,7 +11,7 @@ from typing import Any, Final
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.jobs import places, services
 from keyquorum_coordinator.jobs.admission import admit, facts_of
-from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts
+from keyquorum_coordinator.jobs.dispatching.quarantine import EvidenceRefusals
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
@@ -120,7 +120,7 @@ class AgentsService(rpc.ServicesServicer):
         )
         releases, is_leased = job_requests.releases, False
         until = self._now() + facts_of(job).manifest.service.lease_seconds
-        verdicts, shares, refusals = Verdicts(job, asked.evidence), set[str](), dict[str, str]()
+        verdicts, shares, refusals = EvidenceRefusals(job, asked.evidence), set[str](), dict[str, str]()
         try:
             data = await releases.grants.inputs(facts_of(job).manifest)
             rules = await releases.rules_with(job, data)

@@ -23,7 +23,7 @@ from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_protos.v1 import certificates_pb2_grpc as rpc
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.rpc.guard import Peer, peer_of
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer, peer_of
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.certificates import EARLY, RENEW_BEFORE, CertificateAuthority, is_authority, self_signed
 from keyquorum_runtime.tls.expiry import Expiry
@@ -113,7 +113,7 @@ class Callers:
         """The authorities that callers' certificates may have now. Raises ``NOT_FOUND`` or ``STORAGE``."""
         return (read_bytes(self._config.path(self._config.clients_ca), "the callers' authority", 64 << 10),)
 
-    def admit(self, peer: Peer) -> None:
+    def admit(self, peer: AuthenticatedPeer) -> None:
         """Check each call. Raises :class:`RefusedError` (``REVOKED``) if the caller's certificate was withdrawn."""
         if peer.role == WORKLOAD:  # it lasts for minutes, and ends with its delegation
             return
@@ -129,7 +129,7 @@ class Callers:
                 " the members: ask them, or the coordinator's admin.",
             )
 
-    def renew(self, peer: Peer) -> bytes:
+    def renew(self, peer: AuthenticatedPeer) -> bytes:
         """A certificate (PEM) for the caller's present name and key. Raises the errors of
         :meth:`CertificateAuthority.renew`."""
         authority = load_authority(self._config)
@@ -184,7 +184,7 @@ class Callers:
         remedy = "Make its successor: `keyquorum-coordinator renew-authority`."
         return [Expiry("callers' authority", "the authority for callers' certificates", end - 365 * DAY, remedy)]
 
-    def _note(self, peer: Peer) -> int:
+    def _note(self, peer: AuthenticatedPeer) -> int:
         begins, ends = dates_of(peer.certificate)
         if len(self._known) >= _MAX_SEEN:
             self._known.clear()

@@ -1,4 +1,4 @@
-"""The gRPC service ``Changes``: checks who may enter and read which change."""
+"""The gRPC service ``ChangeRecorder``: checks who may enter and read which change."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from keyquorum_coordinator.api.outlook import OutlookAsker
+from keyquorum_coordinator.api.outlook import DryRunClient
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.ledger.approval_requests import approval_requests
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.contents import unpadded
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
@@ -22,7 +22,7 @@ from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, SUBMIT, Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owners import DataSetValue, JobCancellation, Notice, ServiceValue, open_owners
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -32,7 +32,7 @@ from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1 import changes_pb2_grpc as rpc
 from keyquorum_runtime.rpc.changes import read_question
-from keyquorum_runtime.rpc.guard import Peer, peer_of
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer, peer_of
 
 CHANGE_ROLES: Final = {
     "/keyquorum.v1.Changes/Enter": frozenset({"owner", "operator"}),
@@ -52,13 +52,13 @@ class ChangesService(rpc.ChangesServicer):
 
     def __init__(
         self,
-        changes: Changes,
+        changes: ChangeRecorder,
         fanout: Fanout,
         database: Database,
         clock: Callable[[], float],
-        withdrawals: Withdrawals,
+        withdrawals: RevocationsInForce,
         noticed: Callable[[], None] = lambda: None,
-        outlook: OutlookAsker | None = None,
+        outlook: DryRunClient | None = None,
         delegated: Callable[[str], None] = lambda owner: None,
         approved: Callable[[], None] = lambda: None,
     ) -> None:
@@ -75,7 +75,7 @@ class ChangesService(rpc.ChangesServicer):
         self._clock = clock
 
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
-        self._changes.require_deciding()
+        self._changes.require_committing_ledger()
         peer, question = peer_of(context), _question_of(peer_of(context), request.question)
         # A question about an unknown owner takes long, and releases would wait behind it.
         if question.owner not in ("", peer.name):
@@ -98,7 +98,9 @@ class ChangesService(rpc.ChangesServicer):
     async def _enter(self, request: pb.EnterChangeRequest, question: Question) -> pb.StateResponse:
         return await self._changes.enter_and_ask(request.content, question, restricts=request.restricts)
 
-    async def _enter_owners(self, peer: Peer, request: pb.EnterChangeRequest, question: Question) -> pb.StateResponse:
+    async def _enter_owners(
+        self, peer: AuthenticatedPeer, request: pb.EnterChangeRequest, question: Question
+    ) -> pb.StateResponse:
         change, value = await asyncio.to_thread(open_owners, request.content)
         self._require_cluster(change)
         if value.owner != peer.name:
@@ -136,7 +138,7 @@ class ChangesService(rpc.ChangesServicer):
         # A member could take the name from data beyond its limits, and so end all its grants for good.
         delegation.require_data(header)
 
-    async def _check_transfer(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
+    async def _check_transfer(self, peer: AuthenticatedPeer, request: pb.EnterChangeRequest) -> None:
         change, found = await asyncio.to_thread(transfers.open_transfer, request.content, self._fanout.roster)
         self._require_cluster(change)
         if not found.by_operators:
@@ -144,7 +146,7 @@ class ChangesService(rpc.ChangesServicer):
                 raise RefusedError(Reason.UNKNOWN_OWNER, "the transfer is another owner's", expected=found.owner)
             await self._check_signer(found.identity, None)
 
-    async def _check_acceptance(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
+    async def _check_acceptance(self, peer: AuthenticatedPeer, request: pb.EnterChangeRequest) -> None:
         change, found = await asyncio.to_thread(transfers.open_acceptance, request.content, self._fanout.roster)
         self._require_cluster(change)
         if (peer.role, peer.name, peer.actor) != ("owner", found.owner, ""):
@@ -195,7 +197,7 @@ class ChangesService(rpc.ChangesServicer):
         return answer
 
 
-def _question_of(peer: Peer, message: pb.Question) -> Question:
+def _question_of(peer: AuthenticatedPeer, message: pb.Question) -> Question:
     # An owner could learn about the jobs and machines of others.
     if message.subject and peer.role != "operator":
         raise RefusedError(Reason.ROLE, "only operators may ask about subjects", expected="operator", actual=peer.role)
@@ -208,7 +210,7 @@ def _hide_owners(answer: pb.StateResponse) -> None:
     """Remove the statements that list owners, because they do not know the one in the question."""
     for name, envelope in list(answer.statements.items()):
         with suppress(KeyquorumError):
-            if not Statement.peek(envelope).owners:
+            if not LedgerStatement.peek(envelope).owners:
                 continue
         del answer.statements[name]
         answer.problems[name] = "it does not know this owner"
@@ -222,7 +224,7 @@ def _open_operators(content: bytes, roster: Roster) -> Bulletin:
     return verify_bulletin(content, kind, operators, roster.operator_threshold, cluster=roster.cluster)
 
 
-def _may_read(peer: Peer, row: ChangeRow, question: Question) -> bool:
+def _may_read(peer: AuthenticatedPeer, row: ChangeRow, question: Question) -> bool:
     """A grantee can name another owner's topic, but must not learn who else has a grant."""
     # A delegate could read the manifest in the newest request of its team or of a colleague.
     if peer.delegation is not None and row.kind == ApprovalRequest.KIND:

@@ -21,19 +21,19 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator import __version__
 from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.messages import ceremony_message, health_messages
-from keyquorum_coordinator.api.outlook import OutlookAsker
-from keyquorum_coordinator.background import Shared
+from keyquorum_coordinator.api.outlook import DryRunClient
+from keyquorum_coordinator.background import SharedComputation
 from keyquorum_coordinator.backup.create import last_backup
-from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_coordinator.ledger.team_ends import TeamEnds
+from keyquorum_coordinator.ledger.team_ends import DelegationExpiries
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
 from keyquorum_coordinator.storage.database import Database, QuarantineRow
 from keyquorum_coordinator.storage.rosters import stored_previous_rules
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.operators.previous_rules import PreviousRule
 from keyquorum_core.quorum import Quorum
@@ -46,10 +46,17 @@ from keyquorum_runtime.outlook.calendar import (
     messages,
     of_epochs,
     of_expiry,
+    of_pending,
     of_roster,
-    of_undecided,
 )
-from keyquorum_runtime.outlook.prospects import Circumstances, Outlooks, Prospect, ServedEpoch, Verdict, own_ends
+from keyquorum_runtime.outlook.prospects import (
+    CustodianVerdict,
+    DryRuns,
+    Prospect,
+    ReadinessContext,
+    ServedEpoch,
+    own_expiries,
+)
 from keyquorum_runtime.outlook.serving import backup_lacks, in_words, is_in_backup, why_not_serving
 from keyquorum_runtime.outlook.storage import StorageFaults
 
@@ -86,7 +93,7 @@ class StatusReporter:
     def __init__(
         self,
         fanout: Fanout,
-        ceremonies: Ceremonies,
+        ceremonies: CeremonyManager,
         certified: CertifiedEpochs,
         sequencer: Sequencer,
         roster_envelope: bytes,
@@ -95,7 +102,7 @@ class StatusReporter:
         database: Database,
         policy: CoordinatorPolicy,
         certificates: CertificateWatch,
-        teams: TeamEnds,
+        teams: DelegationExpiries,
         independent: IndependentWitnesses | None = None,
         drills: DrillKinds | None = None,
         unconfirmed_jobs: Callable[[], Awaitable[int]] | None = None,
@@ -114,7 +121,7 @@ class StatusReporter:
         self._drills = drills
         self._unconfirmed_jobs = unconfirmed_jobs
         self._clock = clock
-        self._status = Shared(self._compute)
+        self._status = SharedComputation(self._compute)
         self._storage_faults = storage_faults
         self._keys: _Keys | None = None
 
@@ -175,7 +182,7 @@ class StatusReporter:
         return {name: in_words(why) for name, why in reasons.items() if why}
 
     async def outlook(
-        self, asker: OutlookAsker, faults: StorageFaults
+        self, asker: DryRunClient, faults: StorageFaults
     ) -> tuple[str, tuple[Prospect, ...], list[CalendarEntry]]:
         """Why the policy admits nothing, if so, and the prospects and the calendar of an operator's status."""
         links, roster = self._fanout.links, self._fanout.roster
@@ -192,9 +199,9 @@ class StatusReporter:
         calendar = [*of_roster(roster), *self.of_certificates(), *own, *reported, *of_epochs(dates)]
         calendar += await self.teams.ends()
         witnesses = [each.name for each in self._ledger().witnesses if each.cosigned_at and not each.problem]
-        verdict = Verdict.of_coordinator(refusal, own)
+        verdict = CustodianVerdict.of_coordinator(refusal, own)
         previous = await self._previous_rules()
-        given = Circumstances(epochs, self.absent(), witnesses, verdict, refusals, faults, previous)
+        given = ReadinessContext(epochs, self.absent(), witnesses, verdict, refusals, faults, previous)
         return refusal, *await self._judged(asker, given, witnesses, calendar)
 
     async def _previous_rules(self) -> dict[Quorum, PreviousRule]:
@@ -210,7 +217,7 @@ class StatusReporter:
         return keys
 
     async def _judged(
-        self, asker: OutlookAsker, given: Circumstances, witnesses: list[str], calendar: list[CalendarEntry]
+        self, asker: DryRunClient, given: ReadinessContext, witnesses: list[str], calendar: list[CalendarEntry]
     ) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
         """The custodians' verdicts as prospects, and the calendar with their ends."""
         roster = self._fanout.roster
@@ -218,10 +225,10 @@ class StatusReporter:
         answer = await asker.ask(question, None)
 
         def combine() -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
-            statements = Statements(roster, question, dict(answer.statements), dict(answer.problems))
-            outlooks = Outlooks(roster, statements, dict(answer.contents), answer.subjects)
+            statements = LedgerStatements(roster, question, dict(answer.statements), dict(answer.problems))
+            outlooks = DryRuns(roster, statements, dict(answer.contents), answer.subjects)
             found = outlooks.prospects(given)
-            return found, [*calendar, *own_ends(found), *of_undecided(outlooks.undecided_ends(witnesses))]
+            return found, [*calendar, *own_expiries(found), *of_pending(outlooks.pending_expiries(witnesses))]
 
         return await asyncio.to_thread(combine)
 

@@ -15,12 +15,12 @@ from prometheus_client import CollectorRegistry, Gauge
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
 from keyquorum_coordinator.storage.collateral_table import CollateralRow as Row
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_core.attestation.formats.collateral_files import NAME, Span
+from keyquorum_core.attestation.formats.collateral_files import NAME, ValidityPeriod
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, audience_of, open_bundle
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import UnavailableError
@@ -171,7 +171,7 @@ class CollateralService(CollateralServicer):
         found += await self._issuer_keys.relay(now)
         self.warnings = [*found, *(f"at {_some(names)}: {text}" for text, names in said.items())][:64]
 
-    async def _relay(self, link: Link, envelope: bytes) -> list[str]:
+    async def _relay(self, link: CustodianLink, envelope: bytes) -> list[str]:
         """Gives a custodian the bundle unless it has it. Returns its warnings."""
         bundle = _unless_known(envelope, self._kept.get(link.id, pb.KeptCollateral()).known)
         try:
@@ -193,7 +193,7 @@ class CollateralService(CollateralServicer):
     def _of_workers(self, states: Mapping[str, bytes], now: int) -> list[str]:
         ages = self._max_ages()
         first: dict[str, float] = {}
-        due: dict[str, list[tuple[Span, str]]] = {}
+        due: dict[str, list[tuple[ValidityPeriod, str]]] = {}
         lacking = set()
         for worker, data in states.items():
             state = pb.CollateralState.FromString(data)
@@ -201,7 +201,7 @@ class CollateralService(CollateralServicer):
                 lacking.add(worker)
             for each in state.spans:
                 kind = known[1] if (known := NAME.fullmatch(each.kind)) else "bundle"
-                span = Span(kind, each.what[:80], each.issued_at, each.expires_at).within(ages)
+                span = ValidityPeriod(kind, each.what[:80], each.issued_at, each.expires_at).within(ages)
                 first[kind] = min(span.expires_at, first.get(kind, math.inf))
                 if span.due(now):
                     due.setdefault(kind, []).append((span, worker))

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from keyquorum_coordinator.data import uses
-from keyquorum_coordinator.data.notices import Notices
-from keyquorum_coordinator.data.stocks import Stocks
+from keyquorum_coordinator.data.notices import NoticeRelay
+from keyquorum_coordinator.data.stocks import Reserves
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.errors import UnavailableError
@@ -24,7 +24,7 @@ _MAX_NAMES = 256
 class DataNoticesService(notices_rpc.DataNoticesServicer):
     """Owners see what they have registered themselves. Operators see everything."""
 
-    def __init__(self, notices: Notices, stocks: Stocks, database: Database, clock: Callable[[], float]) -> None:
+    def __init__(self, notices: NoticeRelay, stocks: Reserves, database: Database, clock: Callable[[], float]) -> None:
         self._database = database
         self._clock = clock
         self._notices = notices

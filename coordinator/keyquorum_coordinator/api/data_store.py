@@ -15,12 +15,12 @@ from keyquorum_coordinator.data.blocks import Blocks
 from keyquorum_coordinator.jobs import services
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.releasing.grants import may_decrypt
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.legacy.header_copies import delete_header_copies
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.records import Records
+from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.datasets.deletion import DATA_SET
@@ -29,7 +29,7 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
-from keyquorum_runtime.blocks.layout import SAME_HOST, Layout
+from keyquorum_runtime.blocks.layout import SAME_HOST, BlockLayout
 from keyquorum_runtime.rpc.guard import peer_of
 
 _WRITES: Final = 8  # blocks of one owner that are in memory at the same time
@@ -46,8 +46,8 @@ class DataStoreService(rpc.DataStoreServicer):
         config: CoordinatorConfig,
         jobs: JobStore,
         objects: ObjectStorage,
-        records: Records,
-        withdrawals: Withdrawals,
+        records: RecordWriter,
+        withdrawals: RevocationsInForce,
         check_epoch: Callable[[DataSetHeader], Awaitable[None]],
         clock: Callable[[], float],
     ) -> None:
@@ -78,7 +78,7 @@ class DataStoreService(rpc.DataStoreServicer):
             may_replace = await self._may_still_store(header)
         else:
             await self._withdrawals.check_signer(about.owner_identity, header.signer)
-        Layout(header.digest, about.body_size)  # checks the size
+        BlockLayout(header.digest, about.body_size)  # checks the size
         await self._free_name(header)
         quota = self._config.max_data_gib_per_owner << 30
         announce = partial(

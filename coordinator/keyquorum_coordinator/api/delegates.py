@@ -39,7 +39,7 @@ from keyquorum_core.workloads import WORKLOAD, Login
 from keyquorum_protos.v1 import workloads_pb2 as pb
 from keyquorum_protos.v1 import workloads_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import to_status
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.connections import open_server_credentials, server_options
 from keyquorum_runtime.tls.pairs import dates_of
@@ -77,7 +77,7 @@ _log = logger()
 _dates_of = lru_cache(maxsize=4096)(dates_of)
 
 
-class Delegates(rpc.WorkloadsServicer):
+class DelegateAccess(rpc.WorkloadsServicer):
     """``check_standing`` gets an owner's fingerprint, and refuses a revoked one."""
 
     def __init__(
@@ -98,7 +98,9 @@ class Delegates(rpc.WorkloadsServicer):
         """Whether this owner has ever listed delegations."""
         return await self._teams.of(owner) is not None
 
-    async def acting(self, peer: Peer, owner: str, method: str, *, is_open: bool = False) -> Peer:
+    async def acting(
+        self, peer: AuthenticatedPeer, owner: str, method: str, *, is_open: bool = False
+    ) -> AuthenticatedPeer:
         """The caller as a delegate of ``owner``. Raises ``DELEGATION``, ``EXPIRED``, ``REVOKED`` and ``NO_QUORUM``."""
         now = int(self._clock())
         if peer.role == WORKLOAD:
@@ -170,7 +172,7 @@ def _tls_name(owner: str, delegation: Delegation) -> str:
     return hashlib.sha256(jcs.dumps(proved)).hexdigest()[:32]
 
 
-def listen(delegates: Delegates, address: str, trust: Trust) -> tuple[grpc.aio.Server, int]:
+def listen(delegates: DelegateAccess, address: str, trust: Trust) -> tuple[grpc.aio.Server, int]:
     """A server for logins that is not started yet, and its port. Raises ``UNAVAILABLE``."""
     limits = {
         "grpc.max_receive_message_length": Login.MAX_ENVELOPE + 1024,

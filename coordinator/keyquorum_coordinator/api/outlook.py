@@ -9,39 +9,39 @@ from typing import Final
 
 import grpc.aio
 
-from keyquorum_coordinator.background import Shared
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.background import SharedComputation
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.jobs.releasing.subjects import Listed, Subjects
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.jobs.releasing.subjects import ListedSubject, Subjects
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import changes_pb2
 from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_protos.v1.advice_pb2_grpc import PolicyAdviceStub
 from keyquorum_runtime.outlook.subjects import split_handles
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.waiting import end_tasks
 
 _WAIT_SECONDS: Final = 1.0
 _CALL_SECONDS: Final = 30.0
 
 
-class OutlookAsker:
+class DryRunClient:
     """Shows each custodian the documents that it lacks, and then asks for its statement."""
 
-    def __init__(self, subjects: Subjects, fanout: Fanout, changes: Changes) -> None:
+    def __init__(self, subjects: Subjects, fanout: Fanout, changes: ChangeRecorder) -> None:
         self._subjects = subjects
-        self._listed = Shared(subjects.all)
+        self._listed = SharedComputation(subjects.all)
         self._fanout = fanout
         self._changes = changes
         self._showing: dict[str, asyncio.Task[None]] = {}
 
-    async def ask(self, question: Question, peer: Peer | None) -> changes_pb2.StateResponse:
+    async def ask(self, question: Question, peer: AuthenticatedPeer | None) -> changes_pb2.StateResponse:
         """The statements about what ``peer`` may know of, NOT VERIFIED. Without a peer, about everything."""
         if peer is not None and peer.role not in ("owner", "operator"):
             return await self._changes.ask(replace(question, outlook=False))
-        self._changes.require_deciding()
+        self._changes.require_committing_ledger()
         listed = await self._listed.get()
         links = [link for link in self._fanout.links.values() if link.connected]
         for link in links:
@@ -55,7 +55,7 @@ class OutlookAsker:
         answer.subjects.extend([each.subject for each in listed])
         return answer
 
-    async def _show(self, link: Link, listed: Sequence[Listed]) -> None:
+    async def _show(self, link: CustodianLink, listed: Sequence[ListedSubject]) -> None:
         unshown = {each.handle: each for each in listed}
         request = pb.ShowSubjectsRequest(handles=b"".join(unshown))
         try:

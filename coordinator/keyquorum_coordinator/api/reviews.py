@@ -22,11 +22,11 @@ from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.things import Kind
+from keyquorum_coordinator.storage.index.things import DurableKind
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_coordinator.storage.review_tables import HeldRow, MailboxRow, RequestRow
+from keyquorum_coordinator.storage.review_tables import GrantRequestRow, HeldRow, MailboxRow
 from keyquorum_core.datasets.request import PART_BYTES, REQUEST_SECONDS, GrantRequest, Mailbox
-from keyquorum_core.datasets.review import Decision
+from keyquorum_core.datasets.review import ReviewDecision
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_protos.v1 import reviews_pb2 as pb
 from keyquorum_protos.v1 import reviews_pb2_grpc as rpc
@@ -45,7 +45,7 @@ def _missing() -> StateError:
     return StateError(Reason.NOT_FOUND, "there is no such request or result", next_step="See `keyquorum grant review`.")
 
 
-def _require_room(own: list[RequestRow], size: int) -> None:
+def _require_room(own: list[GrantRequestRow], size: int) -> None:
     waiting = [each.size for each in own if not each.decision]
     if len(waiting) >= MAX_WAITING or sum(waiting) + size > MAX_WAITING_BYTES or len(own) >= MAX_KEPT:
         raise RefusedError(
@@ -93,19 +93,23 @@ class ReviewsService(rpc.ReviewsServicer):
         if asked.sender != peer_of(context).name:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the request names another sender", actual=asked.sender)
         await self._job_requests.withdrawals.check_signer(asked.sender_identity)
-        ended = select(RequestRow.request_id).where(RequestRow.not_after <= now).limit(MAX_KEPT)
+        ended = select(GrantRequestRow.request_id).where(GrantRequestRow.not_after <= now).limit(MAX_KEPT)
         for request_id in await self._database.read(lambda session: list(session.scalars(ended))):
             await self._remove(request_id)
 
         def enter(session: Session) -> None:
-            if session.get(RequestRow, asked.id) is not None:
+            if session.get(GrantRequestRow, asked.id) is not None:
                 return
             if session.scalar(select(DataSetRow.digest).where(catalogue.named(asked.owner, asked.data))) is None:
                 raise StateError(
                     Reason.NOT_FOUND, f"{asked.owner} has no data set {asked.data}", next_step="Ask for its name."
                 )
-            _require_room(list(session.scalars(select(RequestRow).filter_by(sender=asked.sender))), asked.code_size)
-            row = RequestRow(request_id=asked.id, sender=asked.sender, owner=asked.owner, envelope=request.envelope)
+            _require_room(
+                list(session.scalars(select(GrantRequestRow).filter_by(sender=asked.sender))), asked.code_size
+            )
+            row = GrantRequestRow(
+                request_id=asked.id, sender=asked.sender, owner=asked.owner, envelope=request.envelope
+            )
             row.size, row.stored, row.decision, row.not_after = asked.code_size, 0, b"", now + REQUEST_SECONDS
             session.add(row)
 
@@ -123,7 +127,7 @@ class ReviewsService(rpc.ReviewsServicer):
         if request.offset != row.stored or len(request.data) != size or not size:
             raise MalformedError(Reason.MALFORMED, "this is not the next part", expected=f"{size} at {row.stored}")
         await stored(self._objects.put, f"requests/{request.id}/{request.offset}", request.data)
-        same = update(RequestRow).filter_by(request_id=request.id, stored=request.offset)
+        same = update(GrantRequestRow).filter_by(request_id=request.id, stored=request.offset)
         further = same.values(stored=request.offset + size)
         await self._change(things.REQUEST, request.id, lambda session: session.execute(further))
         if await self._request(request.id) is None:  # it was withdrawn meanwhile, so no quota counts this part
@@ -141,9 +145,15 @@ class ReviewsService(rpc.ReviewsServicer):
 
     async def List(self, request: pb.ReviewId, context: _Context) -> pb.ReviewItems:
         me = peer_of(context).name
-        arrived = (RequestRow.owner == me) & (RequestRow.stored == RequestRow.size)
-        asked = select(RequestRow).where(or_(RequestRow.sender == me, arrived), RequestRow.request_id > request.id)
-        asked = asked.where(RequestRow.not_after > int(self._clock())).order_by(RequestRow.request_id).limit(_PAGE)
+        arrived = (GrantRequestRow.owner == me) & (GrantRequestRow.stored == GrantRequestRow.size)
+        asked = select(GrantRequestRow).where(
+            or_(GrantRequestRow.sender == me, arrived), GrantRequestRow.request_id > request.id
+        )
+        asked = (
+            asked.where(GrantRequestRow.not_after > int(self._clock()))
+            .order_by(GrantRequestRow.request_id)
+            .limit(_PAGE)
+        )
         held = select(HeldRow).join(JobRow).where(HeldRow.reader == JobRow.owner, JobRow.state.in_(FINAL))
         held = held.where(HeldRow.owner == me, HeldRow.job_id > request.id).order_by(HeldRow.job_id).limit(_PAGE)
 
@@ -183,7 +193,7 @@ class ReviewsService(rpc.ReviewsServicer):
         return pb.ReviewPart(data=await stored(self._objects.get, f"requests/{request.id}/{request.offset}", 0, size))
 
     async def Decide(self, request: pb.ReviewDocument, context: _Context) -> pb.ReviewDone:
-        me, claimed, envelope = peer_of(context).name, Decision.peek(request.envelope), request.envelope
+        me, claimed, envelope = peer_of(context).name, ReviewDecision.peek(request.envelope), request.envelope
         row = await self._request(request.id, owner=me)
         if row is None:
             await self._require_reviewer(request.id, me)
@@ -197,11 +207,13 @@ class ReviewsService(rpc.ReviewsServicer):
         else:
             asked = await asyncio.to_thread(GrantRequest.open, row.envelope)
             signers, before = {me: asked.owner_identity}, [row.decision] if row.decision else []
-            subject, table = asked.digest, update(RequestRow).filter_by(request_id=request.id)
-        if me not in await asyncio.to_thread(Decision.among, [envelope], subject, claimed.to, signers):
+            subject, table = asked.digest, update(GrantRequestRow).filter_by(request_id=request.id)
+        if me not in await asyncio.to_thread(ReviewDecision.among, [envelope], subject, claimed.to, signers):
             raise RefusedError(Reason.SIGNATURE_MISSING, "this is not your decision about this item")
         await self._job_requests.withdrawals.check_signer(signers[me])
-        if not claimed.approved and any(each.owner == me and each.approved for each in map(Decision.peek, before)):
+        if not claimed.approved and any(
+            each.owner == me and each.approved for each in map(ReviewDecision.peek, before)
+        ):
             raise StateError(
                 Reason.STATE,
                 "you have approved it already",
@@ -213,9 +225,9 @@ class ReviewsService(rpc.ReviewsServicer):
         await self._change(kind, request.id, lambda session: session.execute(table.values(decision=envelope)))
         return pb.ReviewDone()
 
-    async def _request(self, request_id: str, **party: str) -> RequestRow | None:
-        def read(session: Session) -> RequestRow | None:
-            row = session.scalar(select(RequestRow).filter_by(request_id=request_id, **party))
+    async def _request(self, request_id: str, **party: str) -> GrantRequestRow | None:
+        def read(session: Session) -> GrantRequestRow | None:
+            row = session.scalar(select(GrantRequestRow).filter_by(request_id=request_id, **party))
             session.expunge_all()
             return row
 
@@ -228,10 +240,10 @@ class ReviewsService(rpc.ReviewsServicer):
 
     async def _remove(self, request_id: str) -> None:
         await stored(self._objects.clear, f"requests/{request_id}")
-        removal = delete(RequestRow).filter_by(request_id=request_id)
+        removal = delete(GrantRequestRow).filter_by(request_id=request_id)
         await self._change(things.REQUEST, request_id, lambda session: session.execute(removal))
 
-    async def _change(self, kind: Kind, own_id: str, work: Callable[[Session], object]) -> None:
+    async def _change(self, kind: DurableKind, own_id: str, work: Callable[[Session], object]) -> None:
         def change(session: Session) -> None:
             work(session)
             things.changed(session, kind, own_id)

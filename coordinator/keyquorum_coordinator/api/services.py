@@ -30,11 +30,11 @@ from keyquorum_coordinator.api.messages import (
 from keyquorum_coordinator.api.requests.jobs import JobRequests, Submission
 from keyquorum_coordinator.api.requests.workers import Enclosed, WorkerRequests
 from keyquorum_coordinator.api.worker_messages import machine_from, room_from, worker_messages, worker_page
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.advice import check_classification, try_header
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.custodians.quotas import busy_owners, quota_of
-from keyquorum_coordinator.data.stocks import Stocks
+from keyquorum_coordinator.data.stocks import Reserves
 from keyquorum_coordinator.jobs.releasing.evidence import find as find_evidence
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
 from keyquorum_coordinator.jobs.stored.artifacts import PART
@@ -44,7 +44,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.uploads import CHUNK, Upload, WriteRight
 from keyquorum_coordinator.jobs.subjects import find_subject
-from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
+from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX, check
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -55,7 +55,7 @@ from keyquorum_runtime.outlook.calendar import messages
 from keyquorum_runtime.outlook.findings import Finding, state_and_cause
 from keyquorum_runtime.rpc.ahead import ahead
 from keyquorum_runtime.rpc.errors import from_status
-from keyquorum_runtime.rpc.guard import ANY_ROLE, Peer, peer_of
+from keyquorum_runtime.rpc.guard import ANY_ROLE, AuthenticatedPeer, peer_of
 from keyquorum_runtime.rpc.paging import fill_page
 
 _ROWS: Final = 64  # read at a time, because one certificate can have megabytes
@@ -118,7 +118,7 @@ class ClusterService(rpc.ClusterServicer):
         self,
         job_requests: JobRequests,
         status_reporter: StatusReporter,
-        confirmation: Confirmation,
+        confirmation: NewestLogCheck,
         collateral: CollateralService,
         channels: ChannelsService,
         findings: Callable[[], Awaitable[Sequence[Finding]]],
@@ -191,7 +191,7 @@ class ClusterService(rpc.ClusterServicer):
 
 
 class KeysService(rpc.KeysServicer):
-    def __init__(self, job_requests: JobRequests, stocks: Stocks) -> None:
+    def __init__(self, job_requests: JobRequests, stocks: Reserves) -> None:
         self._job_requests = job_requests
         self._stocks = stocks
 
@@ -384,7 +384,7 @@ class ArtifactsService(rpc.ArtifactsServicer):
             if upload is not None:
                 upload.close()
 
-    async def _write_right(self, peer: Peer, asked: pb.UploadStart | pb.PlaceBlocksRequest) -> WriteRight:
+    async def _write_right(self, peer: AuthenticatedPeer, asked: pb.UploadStart | pb.PlaceBlocksRequest) -> WriteRight:
         right = await self._job_requests.access.may_upload(peer, asked.job_id, asked.kind)
         if peer.role != "worker":
             return right
@@ -529,7 +529,7 @@ async def _answer_events(
             together = []
 
 
-async def keys_page(ceremonies: Ceremonies, key_id: str, after_key: str, after_epoch: int) -> pb.ListKeysResponse:
+async def keys_page(ceremonies: CeremonyManager, key_id: str, after_key: str, after_epoch: int) -> pb.ListKeysResponse:
     """The epochs of ``key_id``, or the newest epoch of each key. The page begins after the given key and epoch."""
     after = (after_key, min(after_epoch, MAX_INTEGER)) if after_key else None
     page: list[pb.Key] = []
@@ -541,7 +541,7 @@ async def keys_page(ceremonies: Ceremonies, key_id: str, after_key: str, after_e
         after = rows[-1].key_id, rows[-1].epoch
 
 
-async def ceremonies_page(ceremonies: Ceremonies, request: pb.ListCeremoniesRequest) -> pb.ListCeremoniesResponse:
+async def ceremonies_page(ceremonies: CeremonyManager, request: pb.ListCeremoniesRequest) -> pb.ListCeremoniesResponse:
     """The latest ceremonies before the position ``request.before``."""
     before, most = min(request.before, MAX_INTEGER), min(request.limit or _CEREMONIES, _CEREMONIES)
     page: list[pb.Ceremony] = []

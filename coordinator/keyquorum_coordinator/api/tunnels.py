@@ -13,7 +13,7 @@ from typing import Any, Final
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1 import tunnels_pb2_grpc as rpc
-from keyquorum_runtime.rpc.guard import Peer, peer_of
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer, peer_of
 from keyquorum_runtime.tls.certificates import is_issued_by, is_root_of
 
 CARRY: Final = "/keyquorum.v1.Tunnels/Carry"
@@ -34,7 +34,7 @@ class TunnelsService(rpc.TunnelsServicer):
         """The listener's roots."""
         return (*self._callers(), *(each for name in self._custodians for each in self._roots_of(name)))
 
-    def admit(self, peer: Peer) -> None:
+    def admit(self, peer: AuthenticatedPeer) -> None:
         """Check each call. Raises :class:`RefusedError` (``ROLE``)."""
         if not self._custodians or peer.certificate in self._known:
             return

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from keyquorum_coordinator.jobs.dispatching.matching import Machine, Room
-from keyquorum_coordinator.jobs.dispatching.workers import WorkerRecord, Workers
+from keyquorum_coordinator.jobs.dispatching.matching import WorkerCapacity, WorkerMachine
+from keyquorum_coordinator.jobs.dispatching.workers import WorkerRecord, WorkerRegistry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
 
@@ -14,7 +14,7 @@ _MAX_CHECK = 400
 _ORDER = ("paused", "draining", "working", "waiting")
 
 
-def worker_messages(workers: Workers) -> list[pb.WorkerStatus]:
+def worker_messages(workers: WorkerRegistry) -> list[pb.WorkerStatus]:
     """The live workers, those that need attention first."""
     now = workers.now()
     live = sorted(
@@ -23,7 +23,7 @@ def worker_messages(workers: Workers) -> list[pb.WorkerStatus]:
     return [_message(record, now) for record in live[:_MAX_SHOWN]]
 
 
-def worker_page(workers: Workers, after: str) -> pb.ListWorkersResponse:
+def worker_page(workers: WorkerRegistry, after: str) -> pb.ListWorkersResponse:
     """The next live workers by name, with their machines."""
     rest = sorted((record for record in workers.live() if record.name > after), key=lambda record: record.name)
     page = pb.ListWorkersResponse(more=len(rest) > _MAX_SHOWN)
@@ -43,12 +43,12 @@ def worker_page(workers: Workers, after: str) -> pb.ListWorkersResponse:
     return page
 
 
-def machine_from(request: pb.ClaimRequest) -> Machine | None:
+def machine_from(request: pb.ClaimRequest) -> WorkerMachine | None:
     """What a worker says about its machine, cut to the limits in the message's description."""
     if not request.HasField("machine"):
         return None
     said = request.machine
-    return Machine(
+    return WorkerMachine(
         gpus=said.gpus,
         cpus=_number(said.provides.get("cpus", "")),
         memory_mib=_number(said.provides.get("memory_mib", "")),
@@ -62,9 +62,13 @@ def machine_from(request: pb.ClaimRequest) -> Machine | None:
     )
 
 
-def room_from(request: pb.ClaimRequest) -> Room | None:
+def room_from(request: pb.ClaimRequest) -> WorkerCapacity | None:
     room = request.room
-    return Room(tuple(map(_word, room.running[:256])), room.gpus, room.cpus, room.memory_mib) if room.running else None
+    return (
+        WorkerCapacity(tuple(map(_word, room.running[:256])), room.gpus, room.cpus, room.memory_mib)
+        if room.running
+        else None
+    )
 
 
 def _word(text: str) -> str:

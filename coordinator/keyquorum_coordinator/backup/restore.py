@@ -50,7 +50,7 @@ class Places:
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoredCoordinator:
     about: About
     folder_at: int
     """The date of the folder's files. 0 if the folder has survived."""
@@ -59,7 +59,9 @@ class Restored:
     """The databases that have survived, by their members of coordinator.toml."""
 
 
-def restore_backup(source: BinaryIO, passphrase: str, directory: Path, places: Places, *, anyway: bool) -> Restored:
+def restore_backup(
+    source: BinaryIO, passphrase: str, directory: Path, places: Places, *, anyway: bool
+) -> RestoredCoordinator:
     """With ``anyway``, the store may be empty or damaged. The caller has locked the folder.
 
     Raises :class:`MalformedError`, ``PASSPHRASE``, ``EXISTS``, ``NOT_FOUND``, ``STORAGE`` and :class:`OSError`."""
@@ -105,7 +107,7 @@ def restore_backup(source: BinaryIO, passphrase: str, directory: Path, places: P
     open_log(config, read_only=True, unconfirmed=True).close()  # a database that has survived may be another one's
     replace_file(directory / CONFIG_NAME, text, mode=0o600)
     restored = tuple(member for member, is_filled in filled.items() if is_filled)
-    return Restored(about, folder_at, restored, tuple(each for each in filled if each not in restored))
+    return RestoredCoordinator(about, folder_at, restored, tuple(each for each in filled if each not in restored))
 
 
 def _verified(entries: Iterator[Entry]) -> tuple[About, _Files]:

@@ -37,14 +37,14 @@ from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_runtime.blocks.layout import Layout, split_digests
-from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, Record, RecordName
+from keyquorum_runtime.blocks.layout import BlockLayout, split_digests
+from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, RecordName, StoreRecord
 
 _WITH_OBJECTS: Final = (things.DATA_SET, things.JOB)
 
 
 @dataclass(slots=True)
-class Verified:
+class VerifiedBackup:
     """``counts`` has the numbers of ``records``, ``data_sets`` and ``results`` that were checked."""
 
     about: About
@@ -55,7 +55,7 @@ class Verified:
     """What a restore would lose."""
 
 
-def verify_backup(source: BinaryIO, passphrase: str, store: str, *, now: int, reads_ciphertext: bool) -> Verified:
+def verify_backup(source: BinaryIO, passphrase: str, store: str, *, now: int, reads_ciphertext: bool) -> VerifiedBackup:
     """``store`` is as for a restore. Without ``reads_ciphertext``, only the sizes of its objects are checked.
 
     Raises the errors that a restore or the following start would get."""
@@ -65,7 +65,7 @@ def verify_backup(source: BinaryIO, passphrase: str, store: str, *, now: int, re
         roster = load_trust(config, now).roster
         check_log_key(load_log_key(config.path(config.log_key)).keys, roster.log_key)
         checkpoint = verify_log(config, lambda done, total: None, may_be_old=True).checkpoint
-        verified = Verified(restored.about, restored.folder_at, checkpoint.size)
+        verified = VerifiedBackup(restored.about, restored.folder_at, checkpoint.size)
         # On the coordinator's machine, the checks above have read the live files, which would be lost with it.
         verified.problems += (
             f"{path} is outside the coordinator's folder, so the backup lacks it. Move it into the folder"
@@ -81,7 +81,7 @@ def verify_backup(source: BinaryIO, passphrase: str, store: str, *, now: int, re
 class _StoreCheck:
     """Checks the newest state of each thing, which is either in a record of the store or in the backup."""
 
-    def __init__(self, objects: Objects, roster: Roster, verified: Verified, reads_ciphertext: bool) -> None:
+    def __init__(self, objects: Objects, roster: Roster, verified: VerifiedBackup, reads_ciphertext: bool) -> None:
         self._objects = objects
         self._roster = roster
         self._verified = verified
@@ -127,7 +127,7 @@ class _StoreCheck:
         return (name for name in names if name is not None and name.kind in things.KINDS)
 
     def _verified_record(self, thing: Thing, name: RecordName) -> Tables:
-        record = Record.parse(self._read(name.path, MAX_RECORD + 1, "its record"))
+        record = StoreRecord.parse(self._read(name.path, MAX_RECORD + 1, "its record"))
         check_signatures(thing, record, self._roster)
         self._verified.counts["records"] += 1
         return record.tables
@@ -145,7 +145,7 @@ class _StoreCheck:
 
     def _check_data_set(self, header: DataSetHeader) -> None:
         about = header.description
-        layout, root = Layout(header.digest, about.body_size, about.block_hash), bytes.fromhex(about.body_sha256)
+        layout, root = BlockLayout(header.digest, about.body_size, about.block_hash), bytes.fromhex(about.body_sha256)
 
         def verified_block(index: int, digest: bytes) -> bytes:
             what = f"block {index} of {about.owner}/{about.name}"

@@ -55,7 +55,7 @@ async def host(directory: Path, invite: Callable[[], None]) -> None:
             delivery = _Delivery(board)
 
 
-async def _require_decided(document: Document, server: CoordinatorServer) -> None:
+async def _require_committed(document: Document, server: CoordinatorServer) -> None:
     if not await server.changes.settle(document.envelope):
         raise RefusedError(
             Reason.ROLLBACK,
@@ -179,14 +179,14 @@ class _Delivery:
             await server.changes.enter(document.envelope)
         if document.kind == MEMBERS:
             if self._board.listed is None or self._board.listed.digest != document.digest:
-                await _require_decided(document, server)
+                await _require_committed(document, server)
                 await asyncio.to_thread(self._board.learn, decided=document.digest)
             return
         if document.slot in _POLICIES:
             if replaces(document, self._config.path(self._config.bulletins)):
                 # One operator could complete an old proposal, and so undo the changes that came after it.
                 if self._is_out_of_line(document):
-                    await _require_decided(document, server)
+                    await _require_committed(document, server)
                 await asyncio.to_thread(install_document, self._config, document.envelope)
             return
         if document.kind in ("revocations", CEREMONY) and server.confirmation.problem is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_runtime.joining.member import listen_for, warn_of_address
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import parse_address
@@ -21,7 +21,7 @@ def move_for_members(config: CoordinatorConfig, address: str, board_listen: str)
 
     Each of the two addresses may be empty. Raises :class:`MalformedError`."""
     memory, notes = JoiningStore(config.directory), {}
-    link = Link.parse(memory.get("link").decode())
+    link = BoardLink.parse(memory.get("link").decode())
     host, port = parse_address(link.address, "the link's address")
     if address:
         listen_for(address)
@@ -43,7 +43,7 @@ def move_board(config: CoordinatorConfig, address: str) -> None:
     before, host = old.text("address").rpartition(":")[0], address.rpartition(":")[0]
     ledger = old.parts.get("log_url", b"").replace(f"//{before}:".encode(), f"//{host}:".encode())
     request = replace(old, parts={**old.parts, "address": address.encode(), "log_url": ledger})
-    link = Link.parse(memory.get("link").decode())
+    link = BoardLink.parse(memory.get("link").decode())
     link = replace(link, address=f"{host}:{link.address.rpartition(':')[2]}")
     memory.forget(old)
     memory.note(request=request.encode(), link=link.encode().encode(), address=b"")

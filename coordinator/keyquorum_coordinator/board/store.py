@@ -19,12 +19,12 @@ from typing import Final
 from keyquorum_coordinator.api.certificates import WITHDRAWAL_SECONDS, load_authority, refuse_earlier, refused_before
 from keyquorum_coordinator.board.replicas import certify_replica, withdraw_replicas
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.custodians.roster_reports import keep_report, kept_reports
+from keyquorum_coordinator.custodians.roster_reports import keep_report, retained_reports
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, ROSTER, Document, read_members
-from keyquorum_core.joining.link import Link, pin_of
+from keyquorum_core.joining.link import BoardLink, pin_of
 from keyquorum_core.joining.pools import replicas_in
 from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import JoinRequest
@@ -75,7 +75,7 @@ def create_board(config: CoordinatorConfig, address: str, listen: str, *, is_suc
         "public": read_bytes(config.path(DRILL_PUBLIC), "the drill identity (see `drill-key`)"),
     }
     pin = pin_of(ssl.PEM_cert_to_DER_cert(identity.certificate.decode()))
-    link = Link(f"{host}:{listen.rpartition(':')[2]}", config.cluster, pin, bytes(20))
+    link = BoardLink(f"{host}:{listen.rpartition(':')[2]}", config.cluster, pin, bytes(20))
     make_request(config.directory, link, "coordinator", config.name, parts, is_successor=is_successor)
 
 
@@ -134,8 +134,8 @@ class Board:
     def _now(self) -> int:
         return int(self.memory.clock())
 
-    def link(self, expires_at: int) -> Link:
-        return replace(Link.parse(self.memory.get("link").decode()), invitation=self._invitation(expires_at))
+    def link(self, expires_at: int) -> BoardLink:
+        return replace(BoardLink.parse(self.memory.get("link").decode()), invitation=self._invitation(expires_at))
 
     def moved_to(self) -> str:
         """The address that has replaced the one in the coordinator's request. Empty if it has never moved."""
@@ -198,7 +198,7 @@ class Board:
     @property
     def is_successor(self) -> bool:
         """Whether this coordinator replaces a lost one."""
-        return self.memory.request.ticket == Link.parse(self.memory.get("link").decode()).successors_ticket
+        return self.memory.request.ticket == BoardLink.parse(self.memory.get("link").decode()).successors_ticket
 
     def offered_rosters(self) -> list[bytes]:
         """The rosters that callers have shown a successor before it had any. NOT VERIFIED: an operator's words select
@@ -243,7 +243,7 @@ class Board:
         note = f"certificate {member.digest}"
         if not self.memory.get(note):
             # A new or restored board must not certify a stolen key again.
-            issued = self._kept_certificate(str(member), member.digest)
+            issued = self._retained_certificate(str(member), member.digest)
             if not issued:
                 issued = load_authority(self.config).certify(
                     member.cluster, member.role, member.name, member.parts["csr"], now=self._date_for(member, now)
@@ -293,7 +293,7 @@ class Board:
             self.replaced.extend(each for each in self._accepted.values() if each.digest in named)
             self._accepted = found.accepted
             self._tickets = {each.ticket: each for each in found.admitted(members=members)}
-            self.register, self.items = found, by_digest([*self.memory.items(), *kept_reports(self.memory)])
+            self.register, self.items = found, by_digest([*self.memory.items(), *retained_reports(self.memory)])
             return found
 
     def members(self) -> dict[str, str]:
@@ -469,7 +469,7 @@ class Board:
         if "csr" in member.parts:
             since = self._now() - EARLY + 1
             # A restored board repeats the removal. The successor keeps its certificate, unless that was withdrawn.
-            if issued := self._kept_certificate(str(member), successor):
+            if issued := self._retained_certificate(str(member), successor):
                 since = max(dates_of(issued)[0], refused_before(self.config, str(member)))
             refuse_earlier(self.config, member.role, member.name, since)
         self.memory.forget(member)
@@ -481,7 +481,7 @@ class Board:
         make_folder(self.config.path(_CERTIFIED))
         replace_file(self._certificate_file(str(member)), f"{member.digest}\n".encode() + issued)
 
-    def _kept_certificate(self, name: str, digest: str) -> bytes:
+    def _retained_certificate(self, name: str, digest: str) -> bytes:
         """The last certificate of ``"ROLE NAME"``. Empty unless it was for this request."""
         request, _, issued = content_of(self._certificate_file(name)).partition(b"\n")
         return issued if request == digest.encode() else b""

@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 
 import grpc.aio
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_core.errors import KeyquorumError
 
 _FURTHER = 0.02
@@ -22,7 +22,7 @@ _FURTHER = 0.02
 T = TypeVar("T")
 
 
-def distant(links: Mapping[str, Link], names: Collection[str]) -> Link | None:
+def distant(links: Mapping[str, CustodianLink], names: Collection[str]) -> CustodianLink | None:
     """The one of these custodians that is much further away than the others, if there is one."""
     ranked = sorted((links[name] for name in names if name in links), key=lambda link: link.latency.least)
     if len(ranked) < max(2, len(names)) or ranked[-1].latency.least - ranked[-2].latency.least < _FURTHER:
@@ -35,7 +35,10 @@ class Ahead(Generic[T]):
     ``participants``."""
 
     def __init__(
-        self, link: Link | None, participants: Collection[str], call: Callable[[Link, list[bytes]], Awaitable[T]]
+        self,
+        link: CustodianLink | None,
+        participants: Collection[str],
+        call: Callable[[CustodianLink, list[bytes]], Awaitable[T]],
     ) -> None:
         self._link = link
         self._participants = set(participants)
@@ -50,12 +53,12 @@ class Ahead(Generic[T]):
             self._asking[self._link.id] = asyncio.create_task(self._ask(self._link, list(self._statements.values())))
             self._link = None
 
-    async def _ask(self, link: Link, statements: list[bytes]) -> T | None:
+    async def _ask(self, link: CustodianLink, statements: list[bytes]) -> T | None:
         with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):  # the ordinary call finds the reason
             return await self._call(link, statements)
         return None
 
-    async def answer(self, link: Link) -> T | None:
+    async def answer(self, link: CustodianLink) -> T | None:
         """The custodian's answer to the early call. Without one, it must be asked in the ordinary way."""
         return await self._asking.pop(link.id) if link.id in self._asking else None
 

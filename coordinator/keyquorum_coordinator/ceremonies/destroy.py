@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyProgress, Driver, is_refusal, parse
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver, CeremonyProgress, is_refusal, parse
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.storage.data_tables import NoticeRow
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.index import things
@@ -26,7 +26,7 @@ from keyquorum_core.ceremony.destroy import (
 )
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import PLAN_LIFETIME, Step, phase
+from keyquorum_core.ceremony.states import PLAN_LIFETIME, CeremonyStep, phase
 from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.crypto.signing import merge, peek_payload
 from keyquorum_core.encoding.strict_json import compact
@@ -36,7 +36,7 @@ from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 
-class Destroying(Driver):
+class DestroyDriver(CeremonyDriver):
     """Drives one destruction."""
 
     async def run(self) -> None:
@@ -52,7 +52,7 @@ class Destroying(Driver):
         # Custodians refuse an earlier roster's plan. Consents from before an upgrade cannot be read as a change.
         if self.plan.roster_digest != self.roster.digest and (is_refused or isinstance(error, MalformedError)):
             self.abandon(Reason.ROSTER, "the roster has changed before the ceremony's end", error)
-        if not is_refused or error.details.get("step") != Step.ERASE:
+        if not is_refused or error.details.get("step") != CeremonyStep.ERASE:
             return
         if self.clock() > self.plan.created_at + PLAN_LIFETIME:
             self.abandon(Reason.STALE, "the plan has expired before the ceremony's end", error)
@@ -64,15 +64,19 @@ class Destroying(Driver):
 
     async def _destroy(self) -> None:
         propose = pb.ProposeRequest(plan=self.envelope)
-        proposed = await self.ask_all(Step.PROPOSE, sorted(self.links), lambda link: self._consent(link, propose))
-        envelopes = {name: each.statement for name, each in parse(Step.PROPOSE, pb.ProposeResponse, proposed).items()}
-        answers = parse(Step.ERASE, pb.EraseResponse, await self._erase(envelopes))
+        proposed = await self.ask_all(
+            CeremonyStep.PROPOSE, sorted(self.links), lambda link: self._consent(link, propose)
+        )
+        envelopes = {
+            name: each.statement for name, each in parse(CeremonyStep.PROPOSE, pb.ProposeResponse, proposed).items()
+        }
+        answers = parse(CeremonyStep.ERASE, pb.EraseResponse, await self._erase(envelopes))
         await self._finish({name: each.receipt for name, each in answers.items()}, _backups(answers))
 
     async def _erase(self, consents: Mapping[str, bytes]) -> Mapping[str, bytes]:
         """Have the ledger decide, and return the answers to *erase*."""
         erasure = self._erasure(consents)
-        await self.enter(Step.ERASE, present=consents)
+        await self.enter(CeremonyStep.ERASE, present=consents)
         why_void = "a cancellation, an owner's notice, a policy, a revocation or a roster entered the ledger first"
         await self.decide(erasure, why_void)
         try:
@@ -85,10 +89,10 @@ class Destroying(Driver):
     async def _receipts(self, consents: Mapping[str, bytes]) -> Mapping[str, bytes]:
         everyone = sorted(consents)
         request = pb.EraseRequest(ceremony_id=self.plan.ceremony_id, consents=[consents[name] for name in everyone])
-        return await self.ask_all(Step.ERASE, everyone, lambda link: self._receipt(link, request))
+        return await self.ask_all(CeremonyStep.ERASE, everyone, lambda link: self._receipt(link, request))
 
-    async def _consent(self, link: Link, request: pb.ProposeRequest) -> pb.ProposeResponse:
-        attempt = phase(self.plan.kind, Step.PROPOSE).attempt
+    async def _consent(self, link: CustodianLink, request: pb.ProposeRequest) -> pb.ProposeResponse:
+        attempt = phase(self.plan.kind, CeremonyStep.PROPOSE).attempt
         response: pb.ProposeResponse = await link.ceremonies.Propose(request, timeout=attempt)
         check_consents(self.plan, [link.id], {link.id: self._open_consent(response.statement, link.id)})
         # A liar could pad its answer, which stays stored for as long as it withholds its receipt.
@@ -116,8 +120,8 @@ class Destroying(Driver):
             )
         return merge([consents[name] for name in sorted(consents)], ERASURE)
 
-    async def _receipt(self, link: Link, request: pb.EraseRequest) -> pb.EraseResponse:
-        attempt = phase(self.plan.kind, Step.ERASE).attempt
+    async def _receipt(self, link: CustodianLink, request: pb.EraseRequest) -> pb.EraseResponse:
+        attempt = phase(self.plan.kind, CeremonyStep.ERASE).attempt
         response: pb.EraseResponse = await link.ceremonies.Erase(request, timeout=attempt)
         payload = self.signed(response.receipt, DESTRUCTION_RECEIPT_TYPE, link.id, "receipt")
         check_receipts(self.plan, [link.id], {link.id: DestructionReceipt.parse(payload)})
@@ -134,10 +138,10 @@ class Destroying(Driver):
         receipts = {name: DestructionReceipt.parse(payload) for name, payload in payloads.items()}
 
         def work(session: Session) -> None:
-            self.move(session, Step.DONE)
+            self.move(session, CeremonyStep.DONE)
             self.store(session, error=None)
             digest = H("keyquorum/v1/receipts", *(payloads[name] for name in sorted(payloads))).hex()
-            self.enter_leaf(session, digest)
+            self.add_entry(session, digest)
             for name, envelope in envelopes.items():
                 session.merge(CeremonyReceiptRow(ceremony_id=plan.ceremony_id, custodian=name, receipt=envelope))
             mark_destroyed(session, plan.key_id, plan.epoch, now)
@@ -146,7 +150,7 @@ class Destroying(Driver):
         total = len(receipts)
         erased = sum(receipt.erased for receipt in receipts.values())
         note = f"{erased} seeds erased, {total} receipts{backups}"
-        self.tell(CeremonyProgress(plan.ceremony_id, Step.DONE, "", total, total, note=note))
+        self.tell(CeremonyProgress(plan.ceremony_id, CeremonyStep.DONE, "", total, total, note=note))
 
 
 def mark_destroyed(session: Session, key_id: str, epoch: int, now: int) -> None:

@@ -25,9 +25,9 @@ from google.protobuf.message import DecodeError, Message
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import CeremonyAnswerRow, CeremonyRow, Database
 from keyquorum_coordinator.storage.errors import dump_error
@@ -35,7 +35,7 @@ from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.causes import grouped
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, POSITIONS, Step, phase
+from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, POSITIONS, CeremonyStep, phase
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import open_envelope
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
@@ -46,11 +46,11 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
-ENDED = (Step.DONE, Step.CANCELLED)
+ENDED = (CeremonyStep.DONE, CeremonyStep.CANCELLED)
 APPROVAL_POLL = 2.0
 """Seconds between two checks whether a custodian's admin has approved."""
 GRACE = 5.0
-"""Once enough custodians have answered, the others have at least this many seconds; see :meth:`Driver.ask`."""
+"""Once enough custodians have answered, the others have at least this many seconds; see :meth:`CeremonyDriver.ask`."""
 _GRACE_TIMES = 3.0
 _EARLY_BYTES = 1 << 16
 _EPOCH_DIGITS = 16
@@ -58,7 +58,7 @@ _CANCEL_TIMEOUT = 5.0
 _RETRIES = (0.5, 1.0, 2.0)  # seconds between attempts to reach a custodian
 
 M = TypeVar("M", bound=Message)
-Call = Callable[[Link], Awaitable[Message]]
+Call = Callable[[CustodianLink], Awaitable[Message]]
 
 _log = logger()
 
@@ -74,7 +74,7 @@ class CeremonyProgress:
     NOT VERIFIED. ``note`` is for the operator, at the end."""
 
     ceremony_id: str
-    step: Step
+    step: CeremonyStep
     custodian: str
     done: int
     total: int
@@ -86,7 +86,7 @@ class CeremonyProgress:
     @property
     def is_news(self) -> bool:
         """Whether it matters to a caller that shows no progress."""
-        return self.step is Step.DONE or bool(self.certificate or self.waiting)
+        return self.step is CeremonyStep.DONE or bool(self.certificate or self.waiting)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,11 +101,11 @@ class OvertakenError(StateError):
     """Another coordinator has moved the ceremony on. The database has its current step."""
 
 
-class _VoidError(StateError):
+class _RejectedError(StateError):
     """The ceremony's outcome is void in the ledger, or its receipts never come. Even a binding step is cancelled."""
 
 
-class Driver(ABC):
+class CeremonyDriver(ABC):
     """Drives one ceremony step by step. ``tell`` is called with each progress report. ``clock`` returns unix
     seconds."""
 
@@ -117,11 +117,11 @@ class Driver(ABC):
         plan_envelope: bytes,
         tell: Callable[[CeremonyProgress], None],
         clock: Callable[[], float],
-        changes: Changes,
+        changes: ChangeRecorder,
     ) -> None:
         self._changes = changes
         self.database = database
-        self.links: Mapping[str, Link] = fanout.links
+        self.links: Mapping[str, CustodianLink] = fanout.links
         self.precedence = fanout.precedence
         self.roster = fanout.roster
         self.identities = {custodian.id: custodian.identity for custodian in fanout.roster.custodians}
@@ -134,15 +134,15 @@ class Driver(ABC):
         self.settled: tuple[str, ...] = ()
         """The custodians that take part, once they are fixed."""
         self.acted_on: Callable[[], Awaitable[bool]] | None = None
-        """For :meth:`Changes.settle`."""
+        """For :meth:`ChangeRecorder.settle`."""
         self.question: Question | None = None
         """What the operator wants custodians to state about a new certificate."""
         self._stored_change = b""
-        self._pending_at: dict[tuple[Step, str], float] = {}
+        self._pending_at: dict[tuple[CeremonyStep, str], float] = {}
         """When each custodian last said that a step waits for its admin."""
         self._verified_early: dict[tuple[bytes, str, str], bytes] = {}
-        self._stored: dict[Step, dict[str, bytes]] = {}
-        self._unsaved: dict[tuple[Step, str], bytes] = {}
+        self._stored: dict[CeremonyStep, dict[str, bytes]] = {}
+        self._unsaved: dict[tuple[CeremonyStep, str], bytes] = {}
 
     async def drive(self, *, new: bool = False) -> None:
         """Drive the ceremony from its stored step to its end. Raises the error that stopped it. A ``new`` one was
@@ -155,7 +155,7 @@ class Driver(ABC):
             raise
         except KeyquorumError as error:
             step = await self.database.read(self._stored_step)
-            if isinstance(error, _VoidError) or Step.CANCELLED in POSITIONS[self.plan.kind].get(step, ()):
+            if isinstance(error, _RejectedError) or CeremonyStep.CANCELLED in POSITIONS[self.plan.kind].get(step, ()):
                 try:
                     await self.cancel(error)
                 except KeyquorumError as failure:  # not recorded, so the next start drives it again and cancels it then
@@ -169,9 +169,10 @@ class Driver(ABC):
         """Take the steps of this kind of ceremony, beginning at the stored step."""
 
     async def decide(self, outcome: bytes, why_void: str) -> None:
-        """Have the ledger decide on a certificate or an erasure. Raises as :meth:`Changes.settle`, and ``STATE``."""
+        """Have the ledger decide on a certificate or an erasure. Raises as :meth:`ChangeRecorder.settle`, and
+        ``STATE``."""
         if not await self._changes.settle(outcome, self.acted_on, stored=outcome == self._stored_change):
-            raise _VoidError(
+            raise _RejectedError(
                 Reason.STATE,
                 f"the ceremony came too late: {why_void}",
                 next_step="Start a new ceremony if it is needed",
@@ -179,7 +180,7 @@ class Driver(ABC):
 
     def abandon(self, reason: Reason, why: str, cause: KeyquorumError) -> NoReturn:
         """Raise an error that cancels even a binding step."""
-        raise _VoidError(
+        raise _RejectedError(
             reason,
             f"{why}; this undoes nothing that is erased or committed",
             actual=cause.message,
@@ -193,7 +194,7 @@ class Driver(ABC):
         question = Question(secrets.token_hex(16), changes=(digest,))
         stated = self._changes.verified(question, await self._changes.ask(question)).valid
         if names := sorted(name for name, each in stated.items() if digest in {*each.decided} & {*each.held_back}):
-            raise _VoidError(
+            raise _RejectedError(
                 Reason.STATE,
                 f"the epoch is not erased at {', '.join(names)}, because of an owner's notice in a lost ledger",
                 next_step="If the epoch must go, operators order it with `keyquorum key destroy`",
@@ -203,7 +204,7 @@ class Driver(ABC):
 
     async def ask(
         self,
-        step: Step,
+        step: CeremonyStep,
         names: Iterable[str],
         call: Call,
         *,
@@ -231,7 +232,7 @@ class Driver(ABC):
         total = len(wanted)
         self.tell(CeremonyProgress(self.plan.ceremony_id, step, "", len(answers), total))
 
-        async def one(link: Link) -> None:
+        async def one(link: CustodianLink) -> None:
             try:
                 answer = await self._until_approved(step, link, call, waiting, hopeless, len(answers), total)
             except KeyquorumError as error:
@@ -306,7 +307,7 @@ class Driver(ABC):
         await self.database.write(both)
         self._unsaved.clear()
 
-    async def ask_all(self, step: Step, names: Iterable[str], call: Call) -> Mapping[str, bytes]:
+    async def ask_all(self, step: CeremonyStep, names: Iterable[str], call: Call) -> Mapping[str, bytes]:
         """As :meth:`ask`, but raises one error for all custodians that failed."""
         asked = await self.ask(step, names, call)
         if asked.errors:
@@ -314,7 +315,14 @@ class Driver(ABC):
         return asked.answers
 
     async def _until_approved(
-        self, step: Step, link: Link, call: Call, waiting: set[str], hopeless: asyncio.Event, done: int, total: int
+        self,
+        step: CeremonyStep,
+        link: CustodianLink,
+        call: Call,
+        waiting: set[str],
+        hopeless: asyncio.Event,
+        done: int,
+        total: int,
     ) -> Message:
         patience = phase(self.plan.kind, step).patience
         while True:
@@ -361,7 +369,7 @@ class Driver(ABC):
     def outdated(self, answers: Mapping[str, pb.ProposeResponse]) -> dict[str, KeyquorumError]:
         """Errors for custodians whose answer to *propose* has no ceremony key. Their release is too old, or the stored
         answer is from before their upgrade."""
-        stored = self._stored.get(Step.PROPOSE, {})
+        stored = self._stored.get(CeremonyStep.PROPOSE, {})
         without = [name for name, each in answers.items() if not each.ceremony_keys]
         return {name: _begun_before() if name in stored else _too_old(name) for name in without}
 
@@ -374,11 +382,11 @@ class Driver(ABC):
         await self.cancel_at(self.links, f"{error.reason}: {error.message}")
 
         def work(session: Session) -> None:
-            if isinstance(error, _VoidError) and self._stored_step(session) not in ENDED:
-                self.store(session, step=str(Step.PROPOSE))
-            self.move(session, Step.CANCELLED)
+            if isinstance(error, _RejectedError) and self._stored_step(session) not in ENDED:
+                self.store(session, step=str(CeremonyStep.PROPOSE))
+            self.move(session, CeremonyStep.CANCELLED)
             self.store(session, error=dump_error(error), **_present(self.settled))
-            self.enter_leaf(session, NOTHING, str(error.reason))
+            self.add_entry(session, NOTHING, str(error.reason))
 
         await self.end(work)
 
@@ -386,7 +394,7 @@ class Driver(ABC):
         """End the part of these custodians, if they can be reached."""
         request = pb.CancelRequest(ceremony_id=self.plan.ceremony_id, cause=cause[:500])
 
-        async def cancel(link: Link) -> None:
+        async def cancel(link: CustodianLink) -> None:
             try:
                 await link.ceremonies.Cancel(request, timeout=_CANCEL_TIMEOUT)
             except (grpc.aio.AioRpcError, KeyquorumError) as failure:
@@ -401,10 +409,10 @@ class Driver(ABC):
 
     # -- stored -------------------------------------------------------------------------------------------------------
 
-    def _stored_step(self, session: Session) -> Step:
+    def _stored_step(self, session: Session) -> CeremonyStep:
         query = "SELECT step FROM ceremonies WHERE ceremony_id = ?"
         ((step,),) = within(session).execute(query, (self.plan.ceremony_id,)).fetchall()
-        return Step(step)
+        return CeremonyStep(step)
 
     def store(self, session: Session, **columns: object) -> None:
         """Change columns of the ceremony's row."""
@@ -413,13 +421,13 @@ class Driver(ABC):
             statement = f"UPDATE ceremonies SET {changes} WHERE ceremony_id = ?"  # noqa: S608 - names from the code
             within(session).execute(statement, (*columns.values(), self.plan.ceremony_id))
 
-    def move(self, session: Session, *steps: Step) -> None:
+    def move(self, session: Session, *steps: CeremonyStep) -> None:
         """Move the stored ceremony through ``steps``. Those that it has reached before change nothing.
 
         Raises :class:`OvertakenError` if another coordinator has ended it, or if it can't be cancelled any more.
         """
         here = stored = self._stored_step(session)
-        order = [*POSITIONS[self.plan.kind], Step.DONE]
+        order = [*POSITIONS[self.plan.kind], CeremonyStep.DONE]
         for step in steps:
             if here in order and step in order and order.index(step) <= order.index(here):
                 continue
@@ -435,7 +443,7 @@ class Driver(ABC):
         if here is not stored:
             self.store(session, step=str(here), waiting="", updated_at=int(self.clock()))
 
-    async def enter(self, step: Step, *, present: Iterable[str] = (), certificate: bytes | None = None) -> None:
+    async def enter(self, step: CeremonyStep, *, present: Iterable[str] = (), certificate: bytes | None = None) -> None:
         """Store the moves up to ``step``, with the participants or the certificate if they are now fixed."""
         await self.write(partial(self._enter, step, present, certificate))
 
@@ -445,14 +453,14 @@ class Driver(ABC):
         store = await self._changes.contents.storing(certificate, short=len(certificate) <= _EARLY_BYTES)
 
         def work(session: Session) -> None:
-            self._enter(Step.ACTIVATE, self.settled, certificate, session)
+            self._enter(CeremonyStep.ACTIVATE, self.settled, certificate, session)
             store(session)
 
         self._unsaved.clear()
         await self.write(work)
         self._stored_change = certificate
 
-    def _enter(self, step: Step, present: Iterable[str], certificate: bytes | None, session: Session) -> None:
+    def _enter(self, step: CeremonyStep, present: Iterable[str], certificate: bytes | None, session: Session) -> None:
         order = list(POSITIONS[self.plan.kind])
         self.move(session, *order[: order.index(step) + 1])
         self.store(session, **_present(present), **({} if certificate is None else {"certificate": certificate}))
@@ -460,7 +468,7 @@ class Driver(ABC):
     async def _waits_for(self, names: Iterable[str]) -> None:
         await self.write(partial(self.store, waiting=" ".join(sorted(names))))
 
-    def enter_leaf(self, session: Session, certificate_sha256: str, reason: str = "") -> None:
+    def add_entry(self, session: Session, certificate_sha256: str, reason: str = "") -> None:
         """Put the leaf about the ceremony's end into the outbox, in the transaction that ends it."""
         leaf = Ceremony(
             ceremony_id=self.plan.ceremony_id,
@@ -482,9 +490,9 @@ class Driver(ABC):
         self.settled = tuple(row.present.split())
         query = select(CeremonyAnswerRow).where(CeremonyAnswerRow.ceremony_id == self.plan.ceremony_id)
         for each in session.scalars(query):
-            self._stored.setdefault(Step(each.step), {})[each.custodian] = each.answer
+            self._stored.setdefault(CeremonyStep(each.step), {})[each.custodian] = each.answer
 
-    def _save_answers(self, session: Session, answers: Mapping[tuple[Step, str], bytes]) -> None:
+    def _save_answers(self, session: Session, answers: Mapping[tuple[CeremonyStep, str], bytes]) -> None:
         mine = CeremonyAnswerRow.ceremony_id == self.plan.ceremony_id
         for step in {step for step, _ in answers}:  # another coordinator may have stored some of these answers
             given = {custodian: data for (at, custodian), data in answers.items() if at is step}
@@ -539,7 +547,7 @@ def _silent(custodian: str, seconds: float) -> UnavailableError:
 
 
 @contextlib.contextmanager
-def blaming(step: Step, custodian: str) -> Iterator[None]:
+def blaming(step: CeremonyStep, custodian: str) -> Iterator[None]:
     """Attribute errors inside the block to this custodian."""
     try:
         yield
@@ -547,7 +555,7 @@ def blaming(step: Step, custodian: str) -> Iterator[None]:
         raise stopped(step, {custodian: error}) from None
 
 
-def stopped(step: Step, errors: Mapping[str, KeyquorumError]) -> KeyquorumError:
+def stopped(step: CeremonyStep, errors: Mapping[str, KeyquorumError]) -> KeyquorumError:
     """One error for a step with the causes of all custodians. Its type and reason are those of the most useful
     error."""
     names = sorted(errors)
@@ -573,7 +581,7 @@ def _says_little(error: KeyquorumError) -> tuple[bool, bool]:
     return isinstance(error, UnavailableError), error.reason is Reason.APPROVAL
 
 
-async def attempts(link: Link, call: Call, patience: float) -> Message:
+async def attempts(link: CustodianLink, call: Call, patience: float) -> Message:
     """A custodian's answer. Repeats the call while the custodian can't be reached. Raises its refusal."""
     started = time.monotonic()
     for pause in (*_RETRIES, None):
@@ -589,7 +597,7 @@ async def attempts(link: Link, call: Call, patience: float) -> Message:
     raise AssertionError("the last attempt returns or raises")
 
 
-def parse(step: Step, kind: type[M], answers: Mapping[str, bytes]) -> dict[str, M]:
+def parse(step: CeremonyStep, kind: type[M], answers: Mapping[str, bytes]) -> dict[str, M]:
     """Parse stored answers."""
     out: dict[str, M] = {}
     for name, data in answers.items():

@@ -15,21 +15,21 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.destroy import mark_destroyed
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.kept_headers import may_be_erased
 from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.keys.epochs import store_epoch
-from keyquorum_coordinator.ledger.contents import Contents, follows, unpadded
+from keyquorum_coordinator.ledger.contents import ChangeContents, follows, unpadded
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
-from keyquorum_core.changes.real_epochs import ClaimedEpoch
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.roster import Roster, peek_roster
@@ -50,7 +50,7 @@ class Learning:
         self,
         database: Database,
         fanout: Fanout,
-        ceremonies: Ceremonies,
+        ceremonies: CeremonyManager,
         lost: LostEpochs,
         now: Callable[[], int],
         attempt: Callable[[Hashable, Callable[[], Awaitable[None]]], Awaitable[None]],
@@ -155,7 +155,9 @@ class Learning:
         for envelope in real:
             await self._store(envelope)
 
-    async def _fetch(self, links: Mapping[str, Link], rosters: Sequence[Roster], key_id: str, number: int) -> bytes:
+    async def _fetch(
+        self, links: Mapping[str, CustodianLink], rosters: Sequence[Roster], key_id: str, number: int
+    ) -> bytes:
         return await fetch_certificate(links, rosters, key_id, number, confirm=partial(self._require_real, rosters))
 
     async def _require_real(self, rosters: Sequence[Roster], found: EpochCertificate) -> None:
@@ -179,12 +181,12 @@ class Learning:
     async def _is_stated(self, rosters: Sequence[Roster], found: EpochCertificate) -> bool:
         """Whether a quorum states that the epoch is real, and not erased."""
         changes, quorum = self._ceremonies.changes, self._fanout.quorum
-        claimed = ClaimedEpoch(found.plan.key_id, found.plan.epoch, found.digest)
+        claimed = UnverifiedEpoch(found.plan.key_id, found.plan.epoch, found.digest)
         tag = epoch_topic(claimed.key_id, claimed.epoch).tag
         question = Question(secrets.token_hex(16), topics=(tag,), changes=(claimed.digest,), keys=(claimed.name,))
         current = (await asyncio.to_thread(changes.verified, question, await changes.ask(question))).current
         stated = {name: each for name, each in current.items() if not _says_erased(each, claimed, tag)}
-        if claimed.is_decided(stated, quorum):
+        if claimed.is_committed(stated, quorum):
             return True
         is_older = any(each.digest == found.plan.roster_digest and not each.cluster_id for each in rosters)
         return is_older and claimed.is_uncontested(stated, quorum)
@@ -231,7 +233,7 @@ class Learning:
         return [present, *await self._database.read(lambda x: list(map(peek_roster, older_rosters(x, present))))]
 
 
-async def _keep_successor(contents: Contents, roster: Roster, before: Roster) -> bool:
+async def _keep_successor(contents: ChangeContents, roster: Roster, before: Roster) -> bool:
     """Store an envelope that clients can follow, if there is one. They also need the earlier operators' signatures."""
     async with aclosing(contents.candidates(roster.digest, urgent=True)) as copies:
         async for copy in copies:
@@ -263,5 +265,5 @@ def _is_intact(envelope: bytes, digest: str, rosters: Sequence[Roster]) -> bool:
     return found.digest == digest
 
 
-def _says_erased(statement: Statement, claimed: ClaimedEpoch, tag: str) -> bool:
+def _says_erased(statement: LedgerStatement, claimed: UnverifiedEpoch, tag: str) -> bool:
     return statement.topic(tag).decided_means == ERASED or claimed.was_erased(statement)

@@ -15,13 +15,13 @@ from contextlib import aclosing
 from google.protobuf.message import DecodeError
 
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.changes.epochs import epoch_topic, key_topic
 from keyquorum_core.changes.real_epochs import has_erased
-from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
+from keyquorum_core.changes.statement import MAX_ASKED, LedgerStatement, Question
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
@@ -32,7 +32,7 @@ from keyquorum_protos.v1.changes_pb2 import EpochList
 class LostEpochs:
     """Asks the custodians for signed statements, and believes only a quorum."""
 
-    def __init__(self, fanout: Fanout, changes: Changes) -> None:
+    def __init__(self, fanout: Fanout, changes: ChangeRecorder) -> None:
         self._fanout = fanout
         self._changes = changes
         self._lacking: dict[str, frozenset[str]] = {}
@@ -52,7 +52,7 @@ class LostEpochs:
                 found.setdefault(key_id, set()).add(int(number))
         return found
 
-    def _agreed(self, statements: Mapping[str, Statement], attachments: Mapping[str, bytes]) -> list[str]:
+    def _agreed(self, statements: Mapping[str, LedgerStatement], attachments: Mapping[str, bytes]) -> list[str]:
         lists = {}
         for digest in {each.epochs for each in statements.values()}:
             if digest in self._lacking:

@@ -23,16 +23,16 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.learning import Learning
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch, Spared, nothing_spared
-from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_plan, read_certificate
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch, Spared, nothing_spared
+from keyquorum_coordinator.ceremonies.scheduled_plans import CertifiedEpoch, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.kept_headers import is_needed_by_a_service
-from keyquorum_coordinator.data.notices import Notices
-from keyquorum_coordinator.ledger.restoring.rejoin import Vouching
+from keyquorum_coordinator.data.notices import NoticeRelay
+from keyquorum_coordinator.ledger.restoring.rejoin import RejoinRelay
 from keyquorum_coordinator.storage.database import Database, KeyRow, RosterRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
 from keyquorum_core.legacy.signed_notices import lost_keepers
 from keyquorum_core.operators.roster import peek_roster
@@ -60,7 +60,7 @@ class Tending:
         self,
         database: Database,
         fanout: Fanout,
-        ceremonies: Ceremonies,
+        ceremonies: CeremonyManager,
         lost: LostEpochs,
         *,
         every: float = 10.0,
@@ -73,14 +73,14 @@ class Tending:
         self._every = every
         self._clock = clock
         self._spared = spared
-        self.notices = Notices(database, fanout)
+        self.notices = NoticeRelay(database, fanout)
         self._kept: set[tuple[str, int]] = set()
         """Epochs that are kept because owners depend on them. Each was logged."""
         self._left_to_operators: set[tuple[str, int]] = set()
-        self._vouching = Vouching(fanout, self._now)
+        self._vouching = RejoinRelay(fanout, self._now)
         self._learning = self.LEARNING(database, fanout, ceremonies, lost, self._now, self._attempt)
         self._wake = asyncio.Event()
-        self._certificates: dict[str, Certified] = {}
+        self._certificates: dict[str, CertifiedEpoch] = {}
         self._active: dict[tuple[str, int], float] = {}
         """When this coordinator first knew each active epoch."""
         self._mended: dict[tuple[str, int, str], float] = {}
@@ -88,7 +88,7 @@ class Tending:
         self._pauses: dict[Hashable, tuple[float, float]] = {}
         self._unapproved: list[CeremonyPlan] = []
         """The ceremonies that had to wait for an admin."""
-        self._ordering: set[tuple[Kind, str]] = set()
+        self._ordering: set[tuple[CeremonyKind, str]] = set()
         """Kind and target of the ceremonies that tasks follow now."""
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
 
@@ -168,7 +168,7 @@ class Tending:
         plan = (await self._certified(epoch)).plan
         due = plan.policy.rotate_after_seconds
         if due and self._now() >= plan.created_at + due and plan.quorum == self._fanout.quorum:
-            await self._order(epoch, Kind.ROTATE, epoch.epoch + 1)
+            await self._order(epoch, CeremonyKind.ROTATE, epoch.epoch + 1)
 
     async def _retire(self, epoch: KeyEpoch) -> None:
         """Destroy a retired epoch when the policy's retention time is over and no job or owner needs it any more."""
@@ -180,7 +180,7 @@ class Tending:
         if await self._database.read(partial(is_needed_by_a_service, epoch.key_id, epoch.epoch, self._now())):
             return
         if policy.canary or not (await self._needed(epoch) or await self._may_lack_notices(epoch)):
-            await self._order(epoch, Kind.DESTROY, epoch.epoch)
+            await self._order(epoch, CeremonyKind.DESTROY, epoch.epoch)
 
     async def _may_lack_notices(self, epoch: KeyEpoch) -> bool:
         """Whether registrations from before the upgrade may be lost. Custodians would refuse the erasure then."""
@@ -234,7 +234,7 @@ class Tending:
                 await self._not_stale(epoch, name)
                 return
         if not await self._has_new_keys(epoch, name):
-            await self._order(epoch, Kind.REPAIR, epoch.epoch, target=name)
+            await self._order(epoch, CeremonyKind.REPAIR, epoch.epoch, target=name)
 
     async def _has_new_keys(self, epoch: KeyEpoch, name: str) -> bool:
         """Whether the epoch was certified with other keys of this custodian. Only operators can give it seeds then."""
@@ -243,7 +243,7 @@ class Tending:
         earlier = peek_roster(row.envelope).custodians if row is not None else ()
         return any(each.id == name and not self._fanout.roster.custodian(name).has_keys_of(each) for each in earlier)
 
-    async def _order(self, epoch: KeyEpoch, kind: Kind, number: int, target: str = "") -> None:
+    async def _order(self, epoch: KeyEpoch, kind: CeremonyKind, number: int, target: str = "") -> None:
         """Start a ceremony that the key's policy orders. Custodians check the plan."""
         self._unapproved = [each for each in self._unapproved if each in self._ceremonies.driven]
         # By target, because a custodian could hold up the others' repairs with one of its own.
@@ -260,7 +260,7 @@ class Tending:
         finally:
             self._ordering.discard((kind, target))
 
-    async def _plan_and_follow(self, epoch: KeyEpoch, kind: Kind, number: int, target: str) -> None:
+    async def _plan_and_follow(self, epoch: KeyEpoch, kind: CeremonyKind, number: int, target: str) -> None:
         plan = policy_plan(
             await self._certified(epoch),
             kind,
@@ -269,7 +269,7 @@ class Tending:
             now=self._now(),
             target=target,
         )
-        if kind is Kind.REPAIR:
+        if kind is CeremonyKind.REPAIR:
             # A repair that was resumed after a restart can still run, or have ended during this round.
             plan = next((each for each in self._ceremonies.driven if _is_same_order(each, plan)), plan)
             if target not in (await self._ceremonies.key(epoch.key_id, epoch.epoch)).stale:
@@ -364,7 +364,7 @@ class Tending:
         else:
             self._pauses.pop(what, None)
 
-    async def _certified(self, epoch: KeyEpoch) -> Certified:
+    async def _certified(self, epoch: KeyEpoch) -> CertifiedEpoch:
         known = self._certificates.get(epoch.ceremony_id)
         if known is None:
             envelope = await self._ceremonies.certificate(epoch.key_id, epoch.epoch)

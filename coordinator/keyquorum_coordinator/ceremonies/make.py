@@ -29,14 +29,14 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.ceremonies.ahead import Ahead, distant
 from keyquorum_coordinator.ceremonies.driver import (
     GRACE,
+    CeremonyDriver,
     CeremonyProgress,
-    Driver,
     StepAnswers,
     blaming,
     parse,
     stopped,
 )
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.keys.epochs import store_epoch
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_coordinator.storage.plain import within
@@ -52,7 +52,7 @@ from keyquorum_core.ceremony.make import (
     PartsHeader,
 )
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, check_header, check_keys
-from keyquorum_core.ceremony.states import Kind, Step, phase
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep, phase
 from keyquorum_core.crypto.signing import merge, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -72,7 +72,7 @@ T = TypeVar("T")
 class _Carried:
     """A statement that the coordinator only passes on. Custodians verify its signature."""
 
-    step: Step
+    step: CeremonyStep
     custodian: str
     envelope: bytes
     payload_type: str
@@ -83,7 +83,7 @@ class _Carried:
         return peek_payload(self.envelope, self.payload_type, self.what, MAX_CERTIFICATE)
 
 
-class Making(Driver):
+class MakeDriver(CeremonyDriver):
     """One generate or rotate ceremony."""
 
     _left_out = ""
@@ -105,19 +105,19 @@ class Making(Driver):
         note = f"stale custodians that need a repair: {', '.join(stale)}{self._left_out}" if stale else ""
         total = len(found.signers)
         done = total - len(late)
-        self.tell(CeremonyProgress(self.plan.ceremony_id, Step.DONE, "", done, total, certificate, note=note))
+        self.tell(CeremonyProgress(self.plan.ceremony_id, CeremonyStep.DONE, "", done, total, certificate, note=note))
 
     async def _activate(self, certificate: bytes, signers: Collection[str]) -> StepAnswers:
         request = pb.ActivateRequest(ceremony_id=self.plan.ceremony_id, certificate=certificate)
         if self.question is not None:
             request.nonce, request.history = self.question.nonce, self.question.history
             # The operator's client verifies the certificate while the ledger decides.
-            self.tell(CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", 0, len(signers), certificate))
+            self.tell(CeremonyProgress(self.plan.ceremony_id, CeremonyStep.ACTIVATE, "", 0, len(signers), certificate))
         first: dict[str, asyncio.Task[Message | None]] = {}
 
-        async def try_once(link: Link) -> Message | None:
+        async def try_once(link: CustodianLink) -> Message | None:
             with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):  # the next attempt finds the reason
-                return await link.ceremonies.Activate(request, timeout=self._timeout(Step.ACTIVATE))
+                return await link.ceremonies.Activate(request, timeout=self._timeout(CeremonyStep.ACTIVATE))
             return None
 
         async def activated() -> bool:
@@ -132,43 +132,45 @@ class Making(Driver):
                     return bool(ended)
             return False
 
-        async def activate(link: Link) -> Message:
+        async def activate(link: CustodianLink) -> Message:
             answer = await first.pop(link.id) if link.id in first else None
             if answer is None:
-                answer = await link.ceremonies.Activate(request, timeout=self._timeout(Step.ACTIVATE))
+                answer = await link.ceremonies.Activate(request, timeout=self._timeout(CeremonyStep.ACTIVATE))
             return answer
 
         try:
             self.acted_on = activated
-            await self._have_decided(certificate)
+            await self._have_committed(certificate)
             return await self.ask(
-                Step.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
+                CeremonyStep.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
             )
         finally:
             for task in first.values():
                 task.cancel()
 
-    async def _have_decided(self, certificate: bytes) -> None:
+    async def _have_committed(self, certificate: bytes) -> None:
         async with self.precedence.step():
             await self.decide(certificate, "it was cancelled, the key has a newer epoch, or the roster has changed")
 
     def _pass_statements_on(self, certificate: bytes, asked: StepAnswers, total: int) -> None:
         """The operator's client verifies them while the end is stored."""
-        answers = parse(Step.ACTIVATE, pb.ActivateResponse, asked.answers)
+        answers = parse(CeremonyStep.ACTIVATE, pb.ActivateResponse, asked.answers)
         # One lying custodian could make the report too large to send.
         stated = {name: each.statement for name, each in answers.items() if 0 < len(each.statement) <= _MAX_STATEMENT}
         if stated:
-            progress = CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", len(answers), total, certificate)
+            progress = CeremonyProgress(
+                self.plan.ceremony_id, CeremonyStep.ACTIVATE, "", len(answers), total, certificate
+            )
             self.tell(replace(progress, statements=stated))
 
-    def _timeout(self, step: Step) -> float:
+    def _timeout(self, step: CeremonyStep) -> float:
         """Seconds for one attempt at a step."""
         return phase(self.plan.kind, step).attempt
 
     def _late(self, asked: StepAnswers) -> dict[str, str]:
         """The custodians that have not activated the epoch, each with its cause. The others must be a quorum."""
         if self._needs_quorum() and asked.errors and not self.plan.quorum.is_qualified(asked.answers):
-            raise stopped(Step.ACTIVATE, asked.errors)
+            raise stopped(CeremonyStep.ACTIVATE, asked.errors)
         return {name: f"{error.reason}: {error.message}" for name, error in asked.errors.items()}
 
     def _needs_quorum(self) -> bool:
@@ -188,18 +190,18 @@ class Making(Driver):
             await asyncio.to_thread(self._blame_signer, carried)
             raise
 
-    def _distant(self, names: Collection[str]) -> Link | None:
+    def _distant(self, names: Collection[str]) -> CustodianLink | None:
         return distant(self.links, names)
 
     async def _propose_and_share(self, carried: list[_Carried]) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
         """The answers to *share*, and the digests of the ceremony keys."""
         plan = self.plan
 
-        async def share(link: Link, keys: list[bytes], *, ahead: bool = False) -> pb.ShareResponse:
+        async def share(link: CustodianLink, keys: list[bytes], *, ahead: bool = False) -> pb.ShareResponse:
             request = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys, ahead=ahead)
-            return await link.ceremonies.Share(request, timeout=self._timeout(Step.SHARE))
+            return await link.ceremonies.Share(request, timeout=self._timeout(CeremonyStep.SHARE))
 
-        async def shared_by(link: Link) -> Message:
+        async def shared_by(link: CustodianLink) -> Message:
             return await early.answer(link) or await share(link, [proposed[name].statement for name in self.settled])
 
         invited = self.settled or plan.quorum.ids
@@ -209,33 +211,37 @@ class Making(Driver):
             self.settled = tuple(sorted(proposed))
             # Otherwise a custodian that is back after a restart could be given another group than the others.
             if len(proposed) < len(plan.quorum.ids):
-                await self.enter(Step.SHARE, present=proposed)
-            return parse(Step.SHARE, pb.ShareResponse, await self._step(Step.SHARE, shared_by)), keys
+                await self.enter(CeremonyStep.SHARE, present=proposed)
+            return parse(CeremonyStep.SHARE, pb.ShareResponse, await self._step(CeremonyStep.SHARE, shared_by)), keys
 
     async def _deliver_and_confirm(
         self, deliveries: Mapping[str, pb.DeliverRequest], carried: list[_Carried]
     ) -> tuple[EpochCertificate, dict[str, pb.ConfirmResponse]]:
         """The certificate that follows from the commitments, and the answers to *confirm*."""
 
-        async def delivered_by(link: Link) -> Message:
-            answer = await link.ceremonies.Deliver(deliveries[link.id], timeout=self._timeout(Step.DELIVER))
+        async def delivered_by(link: CustodianLink) -> Message:
+            answer = await link.ceremonies.Deliver(deliveries[link.id], timeout=self._timeout(CeremonyStep.DELIVER))
             early.heard(link.id, answer.commitments)
             return answer
 
-        async def confirm(link: Link, commitments: list[bytes], *, ahead: bool = False) -> pb.ConfirmResponse:
+        async def confirm(link: CustodianLink, commitments: list[bytes], *, ahead: bool = False) -> pb.ConfirmResponse:
             request = pb.ConfirmRequest(ceremony_id=self.plan.ceremony_id, commitments=commitments, ahead=ahead)
-            answer = await link.ceremonies.Confirm(request, timeout=self._timeout(Step.CONFIRM))
+            answer = await link.ceremonies.Confirm(request, timeout=self._timeout(CeremonyStep.CONFIRM))
             self.verify_early(answer.certificate, CERTIFICATE_TYPE, link.id)
             return answer
 
-        async def confirmed_by(link: Link) -> Message:
+        async def confirmed_by(link: CustodianLink) -> Message:
             return await early.answer(link) or await confirm(link, [delivered[name].commitments for name in present])
 
         present = self.settled
         with contextlib.closing(Ahead(self._distant(present), present, partial(confirm, ahead=True))) as early:
-            delivered = parse(Step.DELIVER, pb.DeliverResponse, await self._step(Step.DELIVER, delivered_by))
+            delivered = parse(
+                CeremonyStep.DELIVER, pb.DeliverResponse, await self._step(CeremonyStep.DELIVER, delivered_by)
+            )
             expected = await self._compute(self._expected_certificate, delivered, carried)
-            return expected, parse(Step.CONFIRM, pb.ConfirmResponse, await self._step(Step.CONFIRM, confirmed_by))
+            return expected, parse(
+                CeremonyStep.CONFIRM, pb.ConfirmResponse, await self._step(CeremonyStep.CONFIRM, confirmed_by)
+            )
 
     async def _compute(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """For a small committee, the way to another thread and back takes longer than the work."""
@@ -243,7 +249,9 @@ class Making(Driver):
             return function(*args, **kwargs)
         return await asyncio.to_thread(function, *args, **kwargs)
 
-    async def _step(self, step: Step, call: Callable[[Link], Awaitable[Message]]) -> Mapping[str, bytes]:
+    async def _step(
+        self, step: CeremonyStep, call: Callable[[CustodianLink], Awaitable[Message]]
+    ) -> Mapping[str, bytes]:
         """Ask all participants. The move is stored only if that takes long: custodians repeat answers that are lost."""
         asking = asyncio.create_task(self.ask_all(step, self.settled, call))
         try:
@@ -264,27 +272,27 @@ class Making(Driver):
         settled = self.settled
         propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True)
 
-        async def proposed_by(link: Link) -> Message:
+        async def proposed_by(link: CustodianLink) -> Message:
             try:
-                answer = await link.ceremonies.Propose(propose, timeout=self._timeout(Step.PROPOSE))
+                answer = await link.ceremonies.Propose(propose, timeout=self._timeout(CeremonyStep.PROPOSE))
             except grpc.aio.AioRpcError as error:
                 if not await self._cancel_leftover(link, from_rpc_error(error, link.id)):
                     raise
-                answer = await link.ceremonies.Propose(propose, timeout=self._timeout(Step.PROPOSE))
+                answer = await link.ceremonies.Propose(propose, timeout=self._timeout(CeremonyStep.PROPOSE))
             if not answer.went_by:  # otherwise the participants may be fewer than those who are asked
                 early.heard(link.id, answer.statement)
             return answer
 
         asked = await self.ask(
-            Step.PROPOSE,
+            CeremonyStep.PROPOSE,
             settled or self.plan.quorum.ids,
             proposed_by,
             enough=lambda answers: not settled and self._may_go_on(answers),
         )
-        answers = parse(Step.PROPOSE, pb.ProposeResponse, asked.answers)
+        answers = parse(CeremonyStep.PROPOSE, pb.ProposeResponse, asked.answers)
         older = self.outdated(answers)
         if older:
-            raise stopped(Step.PROPOSE, older)
+            raise stopped(CeremonyStep.PROPOSE, older)
         went_by, saying = self._went_by(answers)
         # A custodian that was absent refuses the plan once it has read the certificate in the ledger. That stops
         # nothing if all participants say that they have begun without it.
@@ -298,17 +306,17 @@ class Making(Driver):
             # Without the word of these custodians, the ceremony might have gone on.
             lost = _lost(went_by - set(answers), saying)
             needing = dict.fromkeys(saying, lost) if went_by - set(answers) else {}
-            raise stopped(Step.PROPOSE, {**asked.errors, **needing} or {"": lost})
+            raise stopped(CeremonyStep.PROPOSE, {**asked.errors, **needing} or {"": lost})
         present = {name: each for name, each in answers.items() if not went_by or name in went_by}
         try:
             check_present(self.plan, present)
         except KeyquorumError as error:
-            raise stopped(Step.PROPOSE, absent or {error.details.get("custodians", ""): error}) from None
+            raise stopped(CeremonyStep.PROPOSE, absent or {error.details.get("custodians", ""): error}) from None
         if saying and (left_out := sorted(answers.keys() - present.keys())):
             self._left_out = f". {', '.join(saying)} said that the ceremony had begun without {', '.join(left_out)}"
         return present
 
-    async def _cancel_leftover(self, link: Link, refusal: KeyquorumError) -> bool:
+    async def _cancel_leftover(self, link: CustodianLink, refusal: KeyquorumError) -> bool:
         """Whether the refusal was about another ceremony for this epoch, which the custodian has now cancelled.
 
         The database has at most one live ceremony for each epoch. So that one was cancelled while the custodian was
@@ -318,7 +326,7 @@ class Making(Driver):
             return False
         request = pb.CancelRequest(ceremony_id=rival, cause="the coordinator no longer runs it")
         try:
-            await link.ceremonies.Cancel(request, timeout=self._timeout(Step.PROPOSE))
+            await link.ceremonies.Cancel(request, timeout=self._timeout(CeremonyStep.PROPOSE))
         except grpc.aio.AioRpcError:
             return False
         return True
@@ -328,14 +336,14 @@ class Making(Driver):
         their word, so every error that follows from it names them."""
         named = {name: set(each.went_by) for name, each in sorted(answers.items()) if each.went_by}
         for name, group in named.items():
-            with blaming(Step.PROPOSE, name):
+            with blaming(CeremonyStep.PROPOSE, name):
                 self._check_group(name, group)
         # A custodian that was asked ahead names itself, also if the others went on without it.
         went_by = min(named.values(), key=len, default=set(self.settled))
         # Honest custodians would refuse to share with another group, and so look like the cause.
         if any(group != went_by for name, group in named.items() if name in went_by):
             suspects = {name: group for name, group in named.items() if group != set(self.settled)}
-            raise stopped(Step.PROPOSE, {name: _other_group(group) for name, group in suspects.items()})
+            raise stopped(CeremonyStep.PROPOSE, {name: _other_group(group) for name, group in suspects.items()})
         return went_by, [name for name, group in named.items() if group == went_by != set(self.settled)]
 
     def _check_group(self, name: str, group: set[str]) -> None:
@@ -349,9 +357,9 @@ class Making(Driver):
 
     def _may_go_on(self, answers: Mapping[str, bytes]) -> bool:
         """Whether the custodians that answered can make the epoch alone, and no other custodian took part before."""
-        if self.plan.kind is not Kind.ROTATE:
+        if self.plan.kind is not CeremonyKind.ROTATE:
             return False
-        proposed = parse(Step.PROPOSE, pb.ProposeResponse, answers)
+        proposed = parse(CeremonyStep.PROPOSE, pb.ProposeResponse, answers)
         if any(set(each.went_by) - set(answers) for each in proposed.values()):
             return False
         try:
@@ -372,9 +380,9 @@ class Making(Driver):
         """Carry each custodian's key for this ceremony. Returns their digests."""
         keys = {}
         for name, response in sorted(proposed.items()):
-            said = _Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key")
+            said = _Carried(CeremonyStep.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key")
             carried.append(said)
-            with blaming(Step.PROPOSE, name):
+            with blaming(CeremonyStep.PROPOSE, name):
                 keys[name] = CeremonyKey.parse(said.payload())
                 # Only an equal key is at fault together with this one.
                 check_keys(self.plan, {each: key for each, key in keys.items() if key.hpke == keys[name].hpke})
@@ -387,9 +395,9 @@ class Making(Driver):
         request = partial(pb.DeliverRequest, ceremony_id=self.plan.ceremony_id, headers=headers)
         out = {name: request() for name in sorted(shared)}
         for name, response in sorted(shared.items()):
-            said = _Carried(Step.SHARE, name, response.header, PARTS_TYPE, "parts header")
+            said = _Carried(CeremonyStep.SHARE, name, response.header, PARTS_TYPE, "parts header")
             carried.append(said)
-            with blaming(Step.SHARE, name):
+            with blaming(CeremonyStep.SHARE, name):
                 self._check_shared(name, PartsHeader.parse(said.payload()), response, keys)
             for parts in response.parts:
                 if parts.to in out:
@@ -414,20 +422,20 @@ class Making(Driver):
     ) -> EpochCertificate:
         stated = {}
         for name, response in delivered.items():
-            said = _Carried(Step.DELIVER, name, response.commitments, COMMITMENTS_TYPE, "commitments")
+            said = _Carried(CeremonyStep.DELIVER, name, response.commitments, COMMITMENTS_TYPE, "commitments")
             carried.append(said)
-            with blaming(Step.DELIVER, name):
+            with blaming(CeremonyStep.DELIVER, name):
                 stated[name] = Commitments.parse(said.payload())
         try:
             return check_commitments(self.plan, self.plan.quorum, stated)
         except KeyquorumError as error:
-            raise stopped(Step.DELIVER, {error.details.get("custodians", "the custodians"): error}) from None
+            raise stopped(CeremonyStep.DELIVER, {error.details.get("custodians", "the custodians"): error}) from None
 
     def _whole_certificate(
         self, expected: EpochCertificate, confirmed: Mapping[str, pb.ConfirmResponse]
     ) -> tuple[bytes, EpochCertificate]:
         for name, response in confirmed.items():
-            with blaming(Step.CONFIRM, name):
+            with blaming(CeremonyStep.CONFIRM, name):
                 payload = self.signed(response.certificate, CERTIFICATE_TYPE, name, "epoch certificate")
                 if payload != expected.to_payload():
                     raise RefusedError(
@@ -445,9 +453,9 @@ class Making(Driver):
         stale = {**dict.fromkeys(found.absent, "the custodian was absent when the epoch was made"), **late}
 
         def work(session: Session) -> None:
-            self.move(session, Step.DONE)
+            self.move(session, CeremonyStep.DONE)
             self.store(session, error=None)
-            self.enter_leaf(session, found.digest)
+            self.add_entry(session, found.digest)
             if store_epoch(within(session), certificate, found, now) == "destroyed":
                 return
             for name, cause in stale.items():
@@ -458,9 +466,9 @@ class Making(Driver):
         await self.end(work)
 
 
-def _may_be_absent(kind: Kind, error: KeyquorumError) -> bool:
+def _may_be_absent(kind: CeremonyKind, error: KeyquorumError) -> bool:
     """Whether a rotation may continue without this custodian: it can't be reached, or lacks the previous epoch."""
-    return kind is Kind.ROTATE and (isinstance(error, UnavailableError) or "stale" in error.details)
+    return kind is CeremonyKind.ROTATE and (isinstance(error, UnavailableError) or "stale" in error.details)
 
 
 def _other_group(group: set[str]) -> KeyquorumError:

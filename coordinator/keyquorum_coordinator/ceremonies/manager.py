@@ -17,23 +17,23 @@ from typing import ClassVar, Final
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.background import Followed
-from keyquorum_coordinator.ceremonies.destroy import Destroying
-from keyquorum_coordinator.ceremonies.driver import ENDED, CeremonyProgress, Driver, OvertakenError
-from keyquorum_coordinator.ceremonies.make import Making
-from keyquorum_coordinator.ceremonies.rebuild import Rebuilding
+from keyquorum_coordinator.background import BackgroundTask
+from keyquorum_coordinator.ceremonies.destroy import DestroyDriver
+from keyquorum_coordinator.ceremonies.driver import ENDED, CeremonyDriver, CeremonyProgress, OvertakenError
+from keyquorum_coordinator.ceremonies.make import MakeDriver
+from keyquorum_coordinator.ceremonies.rebuild import RebuildDriver
 from keyquorum_coordinator.ceremonies.takeover import Takeover
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, JobRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.errors import load_error
-from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.plain import SqlTransaction, within
 from keyquorum_coordinator.storage.rosters import keep_roster, later_digests
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import PLAN_TYPE, SHORT_PLAN, CeremonyPlan, OrderedPlan, check_plan, open_plan
-from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
+from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, CeremonyKind, CeremonyStep
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -48,7 +48,7 @@ _MAX_RUNNING = 32
 _LONG_RETENTION = 3600  # seconds
 _OVERTAKEN_PAUSE = 0.5
 _NOTICEABLE = 0.2  # seconds
-_RUNNING: Final = tuple(step for step in Step if step not in ENDED)
+_RUNNING: Final = tuple(step for step in CeremonyStep if step not in ENDED)
 
 _BEGUN: Final = "SELECT plan, step, certificate, error FROM ceremonies WHERE ceremony_id = ?"
 _BEGIN: Final = """
@@ -111,7 +111,7 @@ class StoredCeremony:
     """The position in the order in which ceremonies began."""
 
 
-class _Run(Followed[CeremonyProgress]):
+class _Run(BackgroundTask[CeremonyProgress]):
     """A ceremony that this coordinator is driving."""
 
     def __init__(self, plan: CeremonyPlan, plan_envelope: bytes, question: Question | None) -> None:
@@ -124,7 +124,7 @@ class _Run(Followed[CeremonyProgress]):
 
     @property
     def is_erasing(self) -> bool:
-        return bool(self.events) and self.events[-1].step is Step.ERASE
+        return bool(self.events) and self.events[-1].step is CeremonyStep.ERASE
 
     def add(self, event: CeremonyProgress) -> None:
         self.events.append(event)
@@ -132,7 +132,7 @@ class _Run(Followed[CeremonyProgress]):
             self.wake()
 
 
-class Ceremonies:
+class CeremonyManager:
     """All ceremonies and key epochs of this coordinator.
 
     ``clock`` returns unix seconds. ``on_end`` is called after a ceremony has ended and its leaf is in the outbox. It is
@@ -140,12 +140,12 @@ class Ceremonies:
 
     ``spared`` returns the keys whose ceremonies are not resumed now, because a drill rehearses that."""
 
-    DRIVERS: ClassVar[Mapping[Kind, type[Driver]]] = {
-        Kind.GENERATE: Making,
-        Kind.ROTATE: Making,
-        Kind.REPAIR: Rebuilding,
-        Kind.REPLACE: Rebuilding,
-        Kind.DESTROY: Destroying,
+    DRIVERS: ClassVar[Mapping[CeremonyKind, type[CeremonyDriver]]] = {
+        CeremonyKind.GENERATE: MakeDriver,
+        CeremonyKind.ROTATE: MakeDriver,
+        CeremonyKind.REPAIR: RebuildDriver,
+        CeremonyKind.REPLACE: RebuildDriver,
+        CeremonyKind.DESTROY: DestroyDriver,
     }
 
     def __init__(
@@ -156,7 +156,7 @@ class Ceremonies:
         clock: Callable[[], float] = time.time,
         on_end: Callable[[bool], None] = lambda leaves_work: None,
         spared: Spared = nothing_spared,
-        changes: Changes,
+        changes: ChangeRecorder,
     ) -> None:
         self.changes = changes
         self._spared = spared
@@ -245,7 +245,7 @@ class Ceremonies:
         run = self._runs.get(plan.ceremony_id)
         if run is None:
             # A thief of an operator's TLS key can send a plan without signatures.
-            if plan.kind is Kind.DESTROY and not ordered.signers:
+            if plan.kind is CeremonyKind.DESTROY and not ordered.signers:
                 await self._require_unused(plan.key_id, plan.epoch)
             # An erasure waits for every custodian and cannot be cancelled, so a silent one could take all places.
             erasing = sum(each.is_erasing for each in self._runs.values())
@@ -320,11 +320,11 @@ class Ceremonies:
         row = await self._database.read(lambda session: _record(session, ceremony_id))
         if row is None:
             raise StateError(Reason.NOT_FOUND, "no such ceremony", actual=ascii(ceremony_id[:40]))
-        kind = Kind(row.kind)
-        if row.step == Step.CANCELLED:
+        kind = CeremonyKind(row.kind)
+        if row.step == CeremonyStep.CANCELLED:
             return row
-        if Step.CANCELLED not in POSITIONS[kind].get(Step(row.step), ()):
-            last = next((each.step for each in PHASES[kind] if each.binding), Step.DONE)
+        if CeremonyStep.CANCELLED not in POSITIONS[kind].get(CeremonyStep(row.step), ()):
+            last = next((each.step for each in PHASES[kind] if each.binding), CeremonyStep.DONE)
             raise StateError(
                 Reason.STATE,
                 f"ceremony {ceremony_id} can no longer be cancelled",
@@ -400,12 +400,21 @@ class Ceremonies:
             database = within(session)
             for known, step, certificate, error in database.execute(_BEGUN, (plan.ceremony_id,)).fetchall():
                 self._check_same(plan, known)
-                if step == Step.CANCELLED:
+                if step == CeremonyStep.CANCELLED:
                     raise load_error(error) or StateError(Reason.CEREMONY, "the ceremony was cancelled")
-                done = CeremonyProgress(plan.ceremony_id, Step.DONE, "", total, total, certificate or b"")
-                return False, done if step == Step.DONE else None
+                done = CeremonyProgress(plan.ceremony_id, CeremonyStep.DONE, "", total, total, certificate or b"")
+                return False, done if step == CeremonyStep.DONE else None
             _refuse_rivals(session, plan)
-            row = plan.ceremony_id, str(plan.kind), envelope, plan.key_id, plan.epoch, str(Step.PROPOSE), now, now
+            row = (
+                plan.ceremony_id,
+                str(plan.kind),
+                envelope,
+                plan.key_id,
+                plan.epoch,
+                str(CeremonyStep.PROPOSE),
+                now,
+                now,
+            )
             database.execute(_BEGIN, row)
             return True, None
 
@@ -469,7 +478,7 @@ def _stored_plan(envelope: bytes) -> CeremonyPlan:
 
 def _leaves_work(plan: CeremonyPlan, run: _Run) -> bool:
     """False after a rotation in which everyone took part, and whose earlier epoch stays for a while."""
-    if plan.kind is not Kind.ROTATE or run.error is not None or not run.events:
+    if plan.kind is not CeremonyKind.ROTATE or run.error is not None or not run.events:
         return True
     return run.events[-1].done < len(plan.quorum.ids) or plan.policy.retain_seconds < _LONG_RETENTION
 
@@ -480,8 +489,8 @@ def _refuse_rivals(session: Session, plan: CeremonyPlan) -> None:
     others = database.execute(_OTHERS, epoch).fetchall()
     if plan.kind in MAKING:
         rival = next((name for name, kind, _ in others if kind in MAKING), "")
-    elif plan.kind is Kind.DESTROY:
-        rival = next((name for name, kind, step in others if kind == plan.kind and step != Step.DONE), "")
+    elif plan.kind is CeremonyKind.DESTROY:
+        rival = next((name for name, kind, step in others if kind == plan.kind and step != CeremonyStep.DONE), "")
     else:
         return  # several custodians may be repaired at the same time
     made = plan.kind in MAKING and database.execute(_MADE, epoch).fetchall()
@@ -502,12 +511,16 @@ def _refuse_rivals(session: Session, plan: CeremonyPlan) -> None:
         )
 
 
-_DOING: Final[Mapping[Kind, str]] = {Kind.GENERATE: "making", Kind.ROTATE: "making", Kind.DESTROY: "destroying"}
+_DOING: Final[Mapping[CeremonyKind, str]] = {
+    CeremonyKind.GENERATE: "making",
+    CeremonyKind.ROTATE: "making",
+    CeremonyKind.DESTROY: "destroying",
+}
 
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
-    """The arguments of :meth:`Ceremonies.keys`."""
+    """The arguments of :meth:`CeremonyManager.keys`."""
 
     key_id: str
     certificates: bool
@@ -571,7 +584,7 @@ def _epochs(wanted: _Wanted, session: Session) -> list[KeyEpoch]:
     ]
 
 
-def _one_epoch(key_id: str, epoch: int, database: Statements) -> KeyEpoch | None:
+def _one_epoch(key_id: str, epoch: int, database: SqlTransaction) -> KeyEpoch | None:
     """This epoch of a key, or its newest one if ``epoch`` is 0."""
     for *columns, digest in database.execute(_EPOCH, (key_id, epoch, epoch or MAX_INTEGER)).fetchall():
         found = KeyEpoch(*columns)

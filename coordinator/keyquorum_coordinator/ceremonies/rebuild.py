@@ -14,8 +14,8 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import (
+    CeremonyDriver,
     CeremonyProgress,
-    Driver,
     OvertakenError,
     StepAnswers,
     attempts,
@@ -24,7 +24,7 @@ from keyquorum_coordinator.ceremonies.driver import (
     parse,
     stopped,
 )
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
@@ -40,7 +40,7 @@ from keyquorum_core.ceremony.rebuild import (
     check_gift,
     check_rebuilt,
 )
-from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, Kind, Step, phase
+from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, CeremonyKind, CeremonyStep, phase
 from keyquorum_core.crypto.signing import merge, open_envelope
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import peek_roster
@@ -50,7 +50,7 @@ _FIRST_PAUSE = 4.0  # seconds between the attempts of a repair that waits for ad
 _LONGEST_PAUSE = 600.0
 
 
-class Rebuilding(Driver):
+class RebuildDriver(CeremonyDriver):
     """Drives one repair or replacement."""
 
     async def run(self) -> None:
@@ -59,7 +59,7 @@ class Rebuilding(Driver):
         named = peek_certificate(certificate).plan.roster_digest
         rosters = await self.database.read(lambda session: older_rosters(session, self.roster, named))
         propose = pb.ProposeRequest(plan=self.envelope, certificate=certificate, rosters=rosters, ceremony_keys=True)
-        if plan.kind is Kind.REPLACE:
+        if plan.kind is CeremonyKind.REPLACE:
             await self._rebuild(propose, await self._propose(propose, lambda _: True))
         else:
             await self._repair(propose)
@@ -98,9 +98,9 @@ class Rebuilding(Driver):
     async def _propose(self, propose: pb.ProposeRequest, patient: Callable[[Collection[str]], bool]) -> StepAnswers:
         plan = self.plan
         return await self.ask(
-            Step.PROPOSE,
+            CeremonyStep.PROPOSE,
             [plan.target, *co_holders(plan.quorum, plan.target)],
-            lambda link: link.ceremonies.Propose(propose, timeout=phase(plan.kind, Step.PROPOSE).attempt),
+            lambda link: link.ceremonies.Propose(propose, timeout=phase(plan.kind, CeremonyStep.PROPOSE).attempt),
             enough=self._are_enough,
             patient=patient,
         )
@@ -109,77 +109,89 @@ class Rebuilding(Driver):
         """The steps after *propose*, with the custodians that have agreed."""
         plan, certificate = self.plan, propose.certificate
         if plan.target not in asked.answers or self.is_hopeless(asked.errors):
-            raise stopped(Step.PROPOSE, asked.errors or {plan.target: _not_in_roster(plan.target)})
-        answers = parse(Step.PROPOSE, pb.ProposeResponse, asked.answers)
+            raise stopped(CeremonyStep.PROPOSE, asked.errors or {plan.target: _not_in_roster(plan.target)})
+        answers = parse(CeremonyStep.PROPOSE, pb.ProposeResponse, asked.answers)
         older = self.outdated(answers)
         if plan.target in older:
-            raise stopped(Step.PROPOSE, older)
+            raise stopped(CeremonyStep.PROPOSE, older)
         agreed = {name: each for name, each in answers.items() if name not in older}
-        self._check_covered(Step.PROPOSE, agreed, {**asked.errors, **older})
-        await self.enter(Step.GIVE, present=agreed)
-        givers = [name for name in agreed if name != plan.target]
-        gifts, failed = await self._gifts(givers, await self._request(propose))
-        await self.enter(Step.RESTORE)
+        self._check_covered(CeremonyStep.PROPOSE, agreed, {**asked.errors, **older})
+        await self.enter(CeremonyStep.GIVE, present=agreed)
+        previous_owners = [name for name in agreed if name != plan.target]
+        gifts, failed = await self._gifts(previous_owners, await self._request(propose))
+        await self.enter(CeremonyStep.RESTORE)
         request = pb.RestoreRequest(ceremony_id=plan.ceremony_id, certificate=certificate, gifts=gifts)
         restored = await self.ask_all(
-            Step.RESTORE,
+            CeremonyStep.RESTORE,
             [plan.target],
-            lambda link: link.ceremonies.Restore(request, timeout=phase(plan.kind, Step.RESTORE).attempt),
+            lambda link: link.ceremonies.Restore(request, timeout=phase(plan.kind, CeremonyStep.RESTORE).attempt),
         )
-        receipt = parse(Step.RESTORE, pb.RestoreResponse, restored)[plan.target].receipt
+        receipt = parse(CeremonyStep.RESTORE, pb.RestoreResponse, restored)[plan.target].receipt
         await self.cancel_at(_waiting(asked.errors), "the other co-holders were enough")
         await self._finish(certificate, receipt, _refusals({**asked.errors, **failed}))
 
     def is_hopeless(self, errors: Mapping[str, KeyquorumError]) -> bool:
         plan, refusals = self.plan, _refusals(errors)
         # An admin who does not approve a replacement may be the only one who has compared the new fingerprint.
-        if plan.kind is Kind.REPLACE and any(each.reason is Reason.APPROVAL for each in refusals.values()):
+        if plan.kind is CeremonyKind.REPLACE and any(each.reason is Reason.APPROVAL for each in refusals.values()):
             return True
         others = [name for name in plan.quorum.ids if name not in errors]
         return plan.target in refusals or (bool(refusals) and self._uncovered(others) is not None)
 
-    def _check_covered(self, step: Step, givers: Mapping[str, object], errors: Mapping[str, KeyquorumError]) -> None:
+    def _check_covered(
+        self, step: CeremonyStep, previous_owners: Mapping[str, object], errors: Mapping[str, KeyquorumError]
+    ) -> None:
         """Raise an error if a seed of the target has no giver."""
-        index = self._uncovered(givers)
+        index = self._uncovered(previous_owners)
         if index is not None:
             holders = [name for name in self.plan.quorum.holders(index) if name != self.plan.target]
             missing = {name: errors[name] for name in holders if name in errors}
             raise stopped(step, missing or {",".join(holders): _nobody_holds(index, self.plan.target)})
 
-    def _uncovered(self, givers: Collection[str]) -> int | None:
-        """The first seed of the target that none of the givers holds, or None."""
+    def _uncovered(self, previous_owners: Collection[str]) -> int | None:
+        """The first seed of the target that none of the previous_owners holds, or None."""
         quorum, target = self.plan.quorum, self.plan.target
-        covered = {index for name in givers if name != target for index in quorum.indices_of(name)}
+        covered = {index for name in previous_owners if name != target for index in quorum.indices_of(name)}
         return next((index for index in quorum.indices_of(target) if index not in covered), None)
 
     async def _request(self, propose: pb.ProposeRequest) -> bytes:
         """Get a new signed request from the target. Co-holders refuse an old one, and their operators may have taken
         days to approve."""
         target = self.links[self.plan.target]
-        with blaming(Step.GIVE, self.plan.target):
+        with blaming(CeremonyStep.GIVE, self.plan.target):
             answer = await attempts(
                 target,
-                lambda link: link.ceremonies.Propose(propose, timeout=phase(self.plan.kind, Step.PROPOSE).attempt),
-                phase(self.plan.kind, Step.PROPOSE).patience,
+                lambda link: link.ceremonies.Propose(
+                    propose, timeout=phase(self.plan.kind, CeremonyStep.PROPOSE).attempt
+                ),
+                phase(self.plan.kind, CeremonyStep.PROPOSE).patience,
             )
             assert isinstance(answer, pb.ProposeResponse)  # noqa: S101 - what Propose answers
             return answer.statement
 
-    async def _gifts(self, givers: list[str], request: bytes) -> tuple[list[pb.Gift], Mapping[str, KeyquorumError]]:
-        """The gifts that the target can check, and the errors of the other givers."""
+    async def _gifts(
+        self, previous_owners: list[str], request: bytes
+    ) -> tuple[list[pb.Gift], Mapping[str, KeyquorumError]]:
+        """The gifts that the target can check, and the errors of the other previous_owners."""
         plan = self.plan
         give = pb.GiveRequest(ceremony_id=plan.ceremony_id, request=request)
 
-        async def call(link: Link) -> pb.GiveResponse:
-            response: pb.GiveResponse = await link.ceremonies.Give(give, timeout=phase(plan.kind, Step.GIVE).attempt)
+        async def call(link: CustodianLink) -> pb.GiveResponse:
+            response: pb.GiveResponse = await link.ceremonies.Give(
+                give, timeout=phase(plan.kind, CeremonyStep.GIVE).attempt
+            )
             await asyncio.to_thread(self._check_gift, link.id, response)
             return response
 
         asked = await self.ask(
-            Step.GIVE, givers, call, enough=lambda answered: self._uncovered(answered) is None, patient=lambda _: False
+            CeremonyStep.GIVE,
+            previous_owners,
+            call,
+            enough=lambda answered: self._uncovered(answered) is None,
+            patient=lambda _: False,
         )
-        given = parse(Step.GIVE, pb.GiveResponse, asked.answers)
-        self._check_covered(Step.GIVE, given, asked.errors)
+        given = parse(CeremonyStep.GIVE, pb.GiveResponse, asked.answers)
+        self._check_covered(CeremonyStep.GIVE, given, asked.errors)
         gifts = [
             pb.Gift(**{"from": name}, statement=response.statement, sealed=response.sealed)
             for name, response in sorted(given.items())
@@ -210,7 +222,7 @@ class Rebuilding(Driver):
 
     async def _finish(self, certificate: bytes, envelope: bytes, refusals: Mapping[str, KeyquorumError]) -> None:
         plan = self.plan
-        with blaming(Step.RESTORE, plan.target):
+        with blaming(CeremonyStep.RESTORE, plan.target):
             payload = self.signed(envelope, REBUILD_RECEIPT_TYPE, plan.target, "receipt")
             receipt = RebuildReceipt.parse(payload)
             check_rebuilt(plan, receipt)
@@ -219,9 +231,9 @@ class Rebuilding(Driver):
         wrong = ", ".join(f"{name} ({count} seeds)" for name, count in sorted(receipt.wrong.items()))
 
         def work(session: Session) -> None:
-            self.move(session, Step.DONE)
+            self.move(session, CeremonyStep.DONE)
             self.store(session, error=None, certificate=certificate)
-            self.enter_leaf(session, hashlib.sha256(payload).hexdigest())
+            self.add_entry(session, hashlib.sha256(payload).hexdigest())
             session.merge(CeremonyReceiptRow(ceremony_id=plan.ceremony_id, custodian=plan.target, receipt=envelope))
             session.execute(
                 delete(StaleRow).where(
@@ -233,7 +245,7 @@ class Rebuilding(Driver):
         notes = [f"these custodians gave wrong seeds: {wrong}"] if wrong else []
         notes += [f"{name} was left out ({error.reason})" for name, error in sorted(refusals.items())]
         note = "; ".join(notes)
-        self.tell(CeremonyProgress(plan.ceremony_id, Step.DONE, plan.target, 1, 1, certificate, note=note))
+        self.tell(CeremonyProgress(plan.ceremony_id, CeremonyStep.DONE, plan.target, 1, 1, certificate, note=note))
 
 
 def _refusals(errors: Mapping[str, KeyquorumError]) -> dict[str, KeyquorumError]:

@@ -11,11 +11,11 @@ from typing import NamedTuple
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, new_ceremony_id
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import peek_payload
 
 
-class Certified(NamedTuple):
+class CertifiedEpoch(NamedTuple):
     """The parts of an epoch certificate that are needed again. The whole certificate may be large."""
 
     plan: CeremonyPlan
@@ -23,15 +23,15 @@ class Certified(NamedTuple):
     signers: tuple[str, ...]
 
 
-def read_certificate(envelope: bytes) -> Certified:
+def read_certificate(envelope: bytes) -> CertifiedEpoch:
     """Read a stored certificate. It was verified before it was stored."""
     payload = peek_payload(envelope, CERTIFICATE_TYPE, "epoch certificate", MAX_CERTIFICATE)
     certificate = EpochCertificate.parse(payload)
-    return Certified(certificate.plan, certificate.digest, certificate.signers)
+    return CertifiedEpoch(certificate.plan, certificate.digest, certificate.signers)
 
 
 def policy_plan(
-    certified: Certified, kind: Kind, number: int, *, roster_digest: str, now: int, target: str = ""
+    certified: CertifiedEpoch, kind: CeremonyKind, number: int, *, roster_digest: str, now: int, target: str = ""
 ) -> CeremonyPlan:
     """The plan of a ceremony of ``kind`` for epoch ``number``, as the policy of the certified epoch orders it."""
     before = certified.plan

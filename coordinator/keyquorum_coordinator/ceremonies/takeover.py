@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import ENDED
 from keyquorum_coordinator.storage.database import CeremonyRow, Database
-from keyquorum_core.ceremony.states import POSITIONS, Kind, Step
+from keyquorum_core.ceremony.states import POSITIONS, CeremonyKind, CeremonyStep
 from keyquorum_core.errors import KeyquorumError
 
 _RENEW_SECONDS: Final = 4.0
@@ -33,7 +33,7 @@ class Takeover:
 
     def is_due(self, kind: str, step: str, updated_at: int) -> bool:
         """Whether this coordinator may resume a ceremony in this stored state."""
-        can_be_cancelled = Step.CANCELLED in POSITIONS[Kind(kind)].get(Step(step), ())
+        can_be_cancelled = CeremonyStep.CANCELLED in POSITIONS[CeremonyKind(kind)].get(CeremonyStep(step), ())
         # A time far ahead, from a wrong clock, must not hold the ceremony up.
         return not (self._is_shared and can_be_cancelled and abs(self._clock() - updated_at) < _SILENT_SECONDS)
 

@@ -192,7 +192,7 @@ def link(
     from keyquorum_coordinator.board.moving import move_for_members
     from keyquorum_coordinator.board.store import Board
     from keyquorum_coordinator.config import load_config
-    from keyquorum_runtime.joining.dialogue import say, show_words
+    from keyquorum_runtime.joining.dialogue import say, show_phrase
 
     with refusals(as_json):
         board = Board(load_config(directory))
@@ -210,7 +210,7 @@ def link(
             return
         say(f"Send this link to everyone who joins. It expires on {moment(end)}:")
         echo(text)
-        show_words(board.memory.request)
+        show_phrase(board.memory.request)
         if board.memory.sponsor is None and board.register.roster is None:
             say(f'When the first operator calls you: keyquorum-coordinator trust "THEIR PHRASE" --dir {directory}')
 
@@ -225,13 +225,13 @@ def trust(
     from keyquorum_coordinator.board.store import Board
     from keyquorum_coordinator.config import load_config
     from keyquorum_core.errors import Reason, StateError
-    from keyquorum_core.joining.words import parse_words
+    from keyquorum_core.joining.words import parse_phrase
 
     with refusals():
         board = Board(load_config(directory))
         offered = board.offered_rosters()
         shown = board.memory.peek(offered) if offered else board.register
-        found = shown.find_sponsor(parse_words(words, "the operator"), board.memory.asked_at)
+        found = shown.find_sponsor(parse_phrase(words, "the operator"), board.memory.asked_at)
         sponsor = found.request
         if board.is_successor and not found.roster:
             raise StateError(

@@ -168,7 +168,7 @@ def restore(
     """
     from keyquorum_coordinator.config import load_config
     from keyquorum_coordinator.ledger.outbox import find_request_ids
-    from keyquorum_coordinator.ledger.setup import restore_checkpoint, restore_leaves
+    from keyquorum_coordinator.ledger.setup import restore_checkpoint, restore_entries
     from keyquorum_coordinator.storage.database import Database
     from keyquorum_coordinator.storage.engine import make_engine
     from keyquorum_core.ledger.notes import MAX_NOTE
@@ -181,7 +181,7 @@ def restore(
         if copy is not None:
             jobs = Database(make_engine(config.database_url))
             try:
-                signed, added = restore_leaves(config, copy, lambda leaves: find_request_ids(jobs, leaves))
+                signed, added = restore_entries(config, copy, lambda leaves: find_request_ids(jobs, leaves))
             finally:
                 jobs.close()
         elif checkpoint is not None:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Quorum
@@ -99,6 +99,6 @@ class QuorumClock:
             known = error
 
 
-async def _probe(link: Link) -> None:
+async def _probe(link: CustodianLink) -> None:
     with contextlib.suppress(KeyquorumError):  # the link reports it
         await link.probe()

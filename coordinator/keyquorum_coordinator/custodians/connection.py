@@ -21,11 +21,11 @@ import grpc.aio
 from keyquorum_coordinator.custodians.bounds import LATEST, clamp, is_possible
 from keyquorum_coordinator.custodians.circuit_breaker import Circuit, CircuitState
 from keyquorum_coordinator.custodians.latency import Latency
-from keyquorum_coordinator.custodians.release_stream import Lane
+from keyquorum_coordinator.custodians.release_stream import StreamLane
 from keyquorum_core.encoding.names import MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, failure
 from keyquorum_core.operators.roster_entries import RosterCustodian
-from keyquorum_core.release.protocol import WINDOW_SECONDS, Window, open_window, window_in_words
+from keyquorum_core.release.protocol import WINDOW_SECONDS, WindowStatement, open_window, window_in_words
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2_grpc import CeremoniesStub, CustodianStub
@@ -72,13 +72,13 @@ class _Pending:
         self.waiting: Waiting | None = waiting
         self.data = data
         self.sent_at = sent_at
-        self.lane: Lane | None = None
+        self.lane: StreamLane | None = None
         self.hedged = False
         self.held = False
         self.conflicts = 0
 
 
-class Link:
+class CustodianLink:
     """The connection to one custodian. ``connect`` makes a channel to it. Call :meth:`start` and :meth:`close` in the
     event loop.
 
@@ -138,9 +138,9 @@ class Link:
         self._absence = absence
         self._pending: dict[str, _Pending] = {}
         self._windows: dict[int, bytes] = {}
-        self._latest: Window | None = None
-        self._primary: Lane | None = None
-        self._second: Lane | None = None
+        self._latest: WindowStatement | None = None
+        self._primary: StreamLane | None = None
+        self._second: StreamLane | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._channel: grpc.aio.Channel | None = None
@@ -381,15 +381,15 @@ class Link:
         if self._pending:
             self._timer = asyncio.get_running_loop().call_later(next_due, self._overdue)
 
-    def _second_lane(self) -> Lane:
+    def _second_lane(self) -> StreamLane:
         if self._second is None and self._channel is not None:
-            self._second = Lane(self._channel, self._answer, self._group, self.restore_id)
+            self._second = StreamLane(self._channel, self._answer, self._group, self.restore_id)
             self._spawn(self._run_second(self._second))
         if self._second is None:
             raise UnavailableError(Reason.UNAVAILABLE, f"{self.id} is not connected")
         return self._second
 
-    async def _run_second(self, lane: Lane) -> None:
+    async def _run_second(self, lane: StreamLane) -> None:
         # If this stream breaks, the first stream's answer or the deadline still ends the requests sent over it.
         await lane.run(self.id)
         if self._second is lane:
@@ -414,7 +414,7 @@ class Link:
             if self._channel is None:
                 return
             self.connections += 1
-            lane = self._primary = Lane(self._channel, self._answer, self._group, self.restore_id)
+            lane = self._primary = StreamLane(self._channel, self._answer, self._group, self.restore_id)
             self.first_stream.set()
             self.on_stream()
             now = time.monotonic()
@@ -436,7 +436,7 @@ class Link:
             else:
                 backoff = _FIRST_BACKOFF
 
-    def _broken(self, lane: Lane, error: KeyquorumError) -> None:
+    def _broken(self, lane: StreamLane, error: KeyquorumError) -> None:
         """Handle requests without an answer after their stream broke. They are sent again when the connection is back,
         but only once; otherwise they fail."""
         for request_id, pending in list(self._pending.items()):

@@ -21,7 +21,7 @@ import grpc.aio
 
 from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.custodians.tunnels import Tunnels
 from keyquorum_core.causes import by_custodian
@@ -30,7 +30,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import in_words, next_step
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime import tracing
@@ -64,7 +64,7 @@ class Arrival(NamedTuple):
 Late = Callable[[Arrival], None]
 
 
-class Holder(Protocol):
+class DeferredCalls(Protocol):
     """Asks custodians later: at once after ``hurry``, and in a moment after ``soon``."""
 
     def hurry(self, custodian: str) -> None: ...
@@ -78,7 +78,7 @@ class Rest(NamedTuple):
     the answers that come after the release was closed."""
 
     custodians: Collection[str]
-    holder: Holder
+    holder: DeferredCalls
     late: Late
 
 
@@ -293,7 +293,7 @@ class Fanout:
             return open_channel(address, tls, roots, name, direct=not custodian.has_port)
 
         self.links = {
-            custodian.id: Link(
+            custodian.id: CustodianLink(
                 custodian,
                 roster.cluster,
                 connect,
@@ -380,7 +380,7 @@ class Fanout:
         self._running.add(release)
         if self._traced:
             with contextlib.suppress(KeyquorumError):  # a request without a valid leaf names no job
-                leaf = Leaf.parse(request.leaf)
+                leaf = ReleaseEntry.parse(request.leaf)
                 release.span = tracing.Span(
                     "coordinator", f"release to {leaf.recipient}", leaf.job_id, label=request_id
                 )
@@ -410,7 +410,7 @@ class Fanout:
     def running(self) -> int:
         return len(self._running)
 
-    def ranked(self) -> list[Link]:
+    def ranked(self) -> list[CustodianLink]:
         """All custodians by recent latency. Those whose circuit is not closed are last."""
         now = time.monotonic()
         return sorted(
@@ -429,8 +429,8 @@ class Fanout:
         """As :meth:`probe_all`, for some custodians."""
         return await self._probe([self.links[name] for name in names])
 
-    async def _probe(self, links: Iterable[Link]) -> set[str]:
-        async def probe(link: Link) -> str:
+    async def _probe(self, links: Iterable[CustodianLink]) -> set[str]:
+        async def probe(link: CustodianLink) -> str:
             try:
                 async with asyncio.timeout(_PATIENCE):
                     await link.probe()

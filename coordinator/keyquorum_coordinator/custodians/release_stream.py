@@ -28,7 +28,7 @@ _MAX_GROUP_BYTES: Final = 1 << 20
 _GROUP_TAG: Final = bytes([pb.ReleaseRequest.GROUP_FIELD_NUMBER << 3 | 2])
 
 
-class Lane:
+class StreamLane:
     """One Release stream, with a queue, a writer task and a reader. It ends when reading or writing fails.
 
     ``group`` is the number of requests that the custodian accepts in one message."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
-from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
+from keyquorum_runtime.blocks.layout import PIECE_BYTES, BlockLayout, split_digests
 from keyquorum_runtime.blocks.read_urls import GROUP
 
 _WRITE_URLS: Final = 16
@@ -23,7 +23,7 @@ _NAME: Final = re.compile(r"/([0-9]{1,6})/([0-9a-f]{64})\Z")
 class Blocks:
     """The blocks of one data set."""
 
-    def __init__(self, objects: ObjectStorage, layout: Layout) -> None:
+    def __init__(self, objects: ObjectStorage, layout: BlockLayout) -> None:
         self._objects = objects
         self.layout = layout
 

@@ -16,7 +16,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_protos.v1 import data_store_pb2 as pb
-from keyquorum_runtime.blocks.layout import Layout
+from keyquorum_runtime.blocks.layout import BlockLayout
 
 _MAX_SETS: Final = 10_000  # of one owner
 _PAGE: Final = 64  # 16 MiB with the largest headers
@@ -153,13 +153,13 @@ def find(owner: str, name: str, session: Session) -> pb.StoredDataSet:
     return _message(row)
 
 
-def layout_of(owner: str | None, name: str, session: Session) -> Layout:
+def layout_of(owner: str | None, name: str, session: Session) -> BlockLayout:
     """As :func:`find`. Without an owner, ``name`` is the digest of any data set."""
     where = DataSetRow.digest == name if owner is None else named(owner, name)
     row = session.execute(select(DataSetRow.digest, DataSetRow.size, DataSetRow.header).where(where)).first()
     if row is None:
         raise _missing(name)
-    return Layout(row.digest, row.size, DataSetHeader.open(row.header).description.block_hash)
+    return BlockLayout(row.digest, row.size, DataSetHeader.open(row.header).description.block_hash)
 
 
 def header_of(digest: str, session: Session) -> DataSetHeader:

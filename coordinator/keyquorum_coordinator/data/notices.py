@@ -16,8 +16,8 @@ import grpc.aio
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.background import Shared
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.background import SharedComputation
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.catalogue import services_under_epochs, under_epochs
 from keyquorum_coordinator.storage.data_tables import NoticeCursorRow, NoticeRow
@@ -41,13 +41,13 @@ _NAMED: Final = 20  # data sets of one owner and epoch
 _LATER: Final = (Reason.SEALED, Reason.RESTORED, Reason.UNKNOWN_KEY, Reason.NOT_YET_VALID, Reason.INTERNAL)
 
 
-class Notices:
+class NoticeRelay:
     """The data notices of all owners."""
 
     def __init__(self, database: Database, fanout: Fanout) -> None:
         self._database = database
         self._fanout = fanout
-        self._ask_retired = Shared(partial(self._dependents, ""))
+        self._ask_retired = SharedComputation(partial(self._dependents, ""))
         self._retired: tuple[float, list[pb.Dependent]] = (0.0, [])
 
     async def record(self, owner: str, envelope: bytes) -> list[pb.NoticeReceipt]:
@@ -86,7 +86,7 @@ class Notices:
         )
         return sorted(set(request.files).intersection(*(each.unregistered for each in answers.values())))
 
-    async def relay(self, link: Link) -> None:
+    async def relay(self, link: CustodianLink) -> None:
         """Send a custodian the next notices that it has missed. Raises its error if it may take them later."""
         fingerprint = self._fingerprint(link.id)
         done = 0
@@ -139,7 +139,9 @@ class Notices:
             most.services.append(name)
         return [found[where] for where in sorted(found)]
 
-    async def _ask_all(self, call: Callable[[Link], Awaitable[T]]) -> tuple[dict[str, T], dict[str, KeyquorumError]]:
+    async def _ask_all(
+        self, call: Callable[[CustodianLink], Awaitable[T]]
+    ) -> tuple[dict[str, T], dict[str, KeyquorumError]]:
         """The custodians' answers, at least one, and the errors of the others."""
         links = self._fanout.links
         answers: dict[str, T] = {}
@@ -147,7 +149,7 @@ class Notices:
             name: UnavailableError(Reason.TIMEOUT, f"{name} has not answered yet") for name in links
         }
 
-        async def ask(link: Link) -> None:
+        async def ask(link: CustodianLink) -> None:
             try:
                 answers[link.id] = await _typed(link, call(link))
                 del errors[link.id]
@@ -186,12 +188,12 @@ def _without_repeats(report: Sequence[pb.Dependent], listed: Collection[tuple[ob
         yield each
 
 
-async def _keep(link: Link, envelope: bytes) -> bytes:
+async def _keep(link: CustodianLink, envelope: bytes) -> bytes:
     answer = await DataNoticeKeeperStub(link.channel).Keep(pb.KeepNoticeRequest(notice=envelope), timeout=_TIMEOUT)
     return answer.receipt[: 16 << 10]
 
 
-async def _typed(link: Link, call: Awaitable[T]) -> T:
+async def _typed(link: CustodianLink, call: Awaitable[T]) -> T:
     try:
         return await call
     except grpc.aio.AioRpcError as error:

@@ -14,7 +14,7 @@ from keyquorum_core.encoding.names import KEY_ID, check, within
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.release.stock_copy import MAX_STOCK_COPY
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 _MAX_COPIES: Final = 4096
 """Of one caller."""
@@ -22,14 +22,14 @@ _SCOPE_BYTES: Final = 32
 _LOCKS: Final = 64
 
 
-class Stocks:
+class Reserves:
     """The objects are ``stocks/OWNER/KEY/NAME/CALLER.SCOPE``. Owner and caller are digests of their names."""
 
     def __init__(self, objects: ObjectStorage) -> None:
         self._objects = objects
         self._locks = [threading.Lock() for _ in range(_LOCKS)]
 
-    async def exchange(self, peer: Peer, request: pb.StockRequest) -> bytes:
+    async def exchange(self, peer: AuthenticatedPeer, request: pb.StockRequest) -> bytes:
         """Keep the request's copy, or else return the one that is kept. Raises ``STATE``, ``QUOTA``, ``STORAGE``."""
         check(KEY_ID, request.key_id, "key id")
         check(KEY_ID, request.name, "name")

@@ -8,10 +8,10 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
 
-from keyquorum_coordinator.drills.probing import Probe
+from keyquorum_coordinator.drills.probing import CanaryProbe
 from keyquorum_coordinator.drills.rehearsal import Rehearsal
 from keyquorum_core.ceremony.plan import CeremonyPlan, unsigned_plan
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import open_checkpoint
 from keyquorum_protos.v1 import drills_pb2 as pb
@@ -28,7 +28,7 @@ async def rotation(drill: Rehearsal) -> None:
     *detect*: from the start until every custodian reports that the new epoch is active. *recover*: until the new epoch
     serves."""
     old = drill.epoch
-    found: list[Probe] = []
+    found: list[CanaryProbe] = []
     refused: list[KeyquorumError] = []
     drill.mark()
     with _asking(drill, old, found, refused):
@@ -77,7 +77,7 @@ async def _retire(drill: Rehearsal, old: int) -> None:
 
 
 @contextlib.contextmanager
-def _asking(drill: Rehearsal, epoch: int, found: list[Probe], refused: list[KeyquorumError]) -> Iterator[None]:
+def _asking(drill: Rehearsal, epoch: int, found: list[CanaryProbe], refused: list[KeyquorumError]) -> Iterator[None]:
     """Ask for the key of ``epoch`` repeatedly until the block ends."""
 
     async def ask() -> None:
@@ -137,7 +137,7 @@ async def repair(drill: Rehearsal) -> None:
 
 async def _repairs(drill: Rehearsal) -> set[str]:
     records = await drill.tools.ceremonies.records(drill.key_id)
-    return {each.ceremony_id for each in records if each.kind == Kind.REPAIR}
+    return {each.ceremony_id for each in records if each.kind == CeremonyKind.REPAIR}
 
 
 async def _is_noticed(drill: Rehearsal, victim: str, before: set[str]) -> bool:
@@ -204,16 +204,16 @@ async def coordinator_loss(drill: Rehearsal) -> None:
     serves."""
     drill.say("note", "in this process, the ceremony's driver is dropped, and a second one continues from the database")
     old = drill.epoch
-    plan = await drill.plan(Kind.ROTATE, old + 1)
+    plan = await drill.plan(CeremonyKind.ROTATE, old + 1)
     await _begin_and_die(drill, plan)
-    drill.say("inject", f"the ceremony's driver was dropped at {Step.DELIVER}")
+    drill.say("inject", f"the ceremony's driver was dropped at {CeremonyStep.DELIVER}")
     drill.mark()
     record = await _record(drill, plan)
-    if record not in ("", Step.DONE, Step.CANCELLED):
+    if record not in ("", CeremonyStep.DONE, CeremonyStep.CANCELLED):
         drill.detected(f"the rotation is stored at {record}, and has no driver")
     drill.require(
         "the rotation stays at the step where it stopped",
-        record not in ("", Step.DONE, Step.CANCELLED) and (await drill.newest()).epoch == old,
+        record not in ("", CeremonyStep.DONE, CeremonyStep.CANCELLED) and (await drill.newest()).epoch == old,
         expected=f"an unfinished rotation, and epoch {old} in use",
         actual=record or "no record of the rotation",
     )
@@ -235,7 +235,9 @@ async def coordinator_loss(drill: Rehearsal) -> None:
         finally:
             await ceremonies.close()
     ended = await _record(drill, plan)
-    drill.require("the second driver finishes the rotation", ended == Step.DONE, expected=Step.DONE, actual=ended)
+    drill.require(
+        "the second driver finishes the rotation", ended == CeremonyStep.DONE, expected=CeremonyStep.DONE, actual=ended
+    )
     drill.epoch = old + 1
     fresh = await drill.until(lambda each: set(each.served) == set(drill.ids))
     if fresh.key is not None:
@@ -259,7 +261,7 @@ async def _begin_and_die(drill: Rehearsal, plan: CeremonyPlan) -> None:
             await fanout.ready()
         async with aclosing(ceremonies.run(unsigned_plan(plan))) as steps:
             async for progress in steps:
-                if progress.step == Step.DELIVER and progress.custodian:
+                if progress.step == CeremonyStep.DELIVER and progress.custodian:
                     break
         await ceremonies.close()
 

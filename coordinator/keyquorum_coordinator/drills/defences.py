@@ -23,7 +23,7 @@ from keyquorum_core.job import manifest as manifests
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.release.presentation import sign_presentation
-from keyquorum_core.release.protocol import Leaf, Window, open_window
+from keyquorum_core.release.protocol import ReleaseEntry, WindowStatement, open_window
 from keyquorum_core.revocations import Revocations
 from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_protos.v1 import drills_pb2 as pb
@@ -155,7 +155,7 @@ async def current_nonces(drill: Rehearsal) -> tuple[WindowNonce, ...]:
     roster = drill.tools.fanout.roster
     found = {}
     for statement in await drill.tools.fanout.windows():
-        claimed = Window.peek(statement)
+        claimed = WindowStatement.peek(statement)
         found[claimed.custodian] = open_window(
             statement,
             roster.custodian(claimed.custodian).identity,
@@ -241,9 +241,9 @@ class _Forger:
         The ledger's leaf is about ``logged``. Without evidence, the request is the owner's."""
         tools, payload = self._drill.tools, manifests.payload(self._manifest)
         job = manifests.job_id(payload)
-        digest = hashlib.sha256(logged).hexdigest() if logged else Leaf.NO_EVIDENCE
+        digest = hashlib.sha256(logged).hexdigest() if logged else ReleaseEntry.NO_EVIDENCE
         key = self._recipient.public if evidence else self._manifest.owner_hpke
-        leaf = Leaf(
+        leaf = ReleaseEntry(
             job_id=job,
             manifest_sha256=hashlib.sha256(payload).hexdigest(),
             recipient_sha256=hashlib.sha256(key).hexdigest(),

@@ -3,7 +3,7 @@ ledger.
 
 The start of a drill is stored before the first fault is injected. While it runs, the coordinator updates its heartbeat.
 If the coordinator dies, the first coordinator with the same database that notices undoes the drill
-(:meth:`Drills.resume`). Faults also end by themselves, after two minutes at the latest.
+(:meth:`DrillEngine.resume`). Faults also end by themselves, after two minutes at the latest.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_coordinator.background import Followed
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.background import BackgroundTask
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.config import DrillSettings
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.drills import store
@@ -32,9 +32,9 @@ from keyquorum_coordinator.drills.defences import (
 from keyquorum_coordinator.drills.firmware import firmware
 from keyquorum_coordinator.drills.outages import custodian_loss, lying_custodian, slow_custodian
 from keyquorum_coordinator.drills.probing import Prober
-from keyquorum_coordinator.drills.rehearsal import FAULT_SECONDS, Order, Rehearsal, Tools, lift_everywhere
-from keyquorum_coordinator.jobs.releasing.releases import Releases
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.drills.rehearsal import FAULT_SECONDS, Order, Rehearsal, Tools, reinstate_everywhere
+from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
@@ -51,9 +51,9 @@ from keyquorum_core.drill_report import (
     MAY_BE_SKIPPED,
     NAMES,
     DrillOutcome,
+    DrillPart,
     DrillReport,
     Moment,
-    Part,
 )
 from keyquorum_core.encoding.names import KEY_ID, check
 from keyquorum_core.errors import (
@@ -65,9 +65,9 @@ from keyquorum_core.errors import (
     UnavailableError,
     failure,
 )
-from keyquorum_core.leaves.types import Drill
+from keyquorum_core.leaves.types import DrillEntry
 from keyquorum_core.operators.roster import peek_roster
-from keyquorum_core.policy.engine import Decision
+from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
@@ -98,7 +98,7 @@ _log = logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Circumstances:
+class DrillContext:
     """The parts of the coordinator that drills use. ``keys`` is the drill identity, or None. ``decide`` is the
     coordinator's policy, and ``classifications`` lists those that it names."""
 
@@ -111,18 +111,18 @@ class Circumstances:
     sequencer: Sequencer
     witnesses: Witnesses
     jobs: JobStore
-    ceremonies: Ceremonies
+    ceremonies: CeremonyManager
     certified: CertifiedEpochs
-    withdrawals: Withdrawals
+    withdrawals: RevocationsInForce
     outbox: Outbox
-    decide: Callable[[JobFacts], Decision]
+    decide: Callable[[JobFacts], CedarDecision]
     classifications: Callable[[], list[str]]
     clock: Callable[[], float]
     deadline: float = _DEADLINE
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class TimelineEvent:
     """One entry in a drill's timeline. ``done`` of ``total`` kinds are finished. The last event has the signed
     ``report``."""
 
@@ -133,7 +133,7 @@ class Event:
     report: bytes = b""
 
 
-class _Run(Followed[Event]):
+class _Run(BackgroundTask[TimelineEvent]):
     """A running drill and its events."""
 
     def __init__(self, order: Order) -> None:
@@ -144,7 +144,7 @@ class _Run(Followed[Event]):
         self.ending = False
 
     def tell(self, moment: Moment, report: bytes = b"") -> None:
-        self.add(Event(self.order.drill_id, moment, self.done, len(self.kinds), report))
+        self.add(TimelineEvent(self.order.drill_id, moment, self.done, len(self.kinds), report))
 
     def stop(self) -> None:
         """Stop the drill, unless it is undoing its faults already."""
@@ -152,10 +152,10 @@ class _Run(Followed[Event]):
             self.task.cancel()
 
 
-class Drills:
+class DrillEngine:
     """The coordinator's drills: starts, follows, cancels and resumes them."""
 
-    def __init__(self, circumstances: Circumstances) -> None:
+    def __init__(self, circumstances: DrillContext) -> None:
         self._with = circumstances
         self._run: _Run | None = None
         self._runs: dict[str, _Run] = {}
@@ -174,7 +174,7 @@ class Drills:
 
     # -- for callers --------------------------------------------------------------------------------------------------
 
-    async def run(self, order: Order) -> AsyncGenerator[Event]:
+    async def run(self, order: Order) -> AsyncGenerator[TimelineEvent]:
         """Start a drill, or join the one with this id, and follow it to its report. It continues if the caller
         disconnects.
 
@@ -201,7 +201,7 @@ class Drills:
         """A drill's signed report, a DSSE envelope. Raises ``NOT_FOUND``, ``STATE``."""
         return await self._with.database.read(lambda session: store.report(session, drill_id))
 
-    async def runs(self, count: int = 50, before: str = "") -> list[store.Summary]:
+    async def runs(self, count: int = 50, before: str = "") -> list[store.DrillSummary]:
         """The latest drills, or those before the drill with the id ``before``, newest first."""
         return await self._with.database.read(lambda session: store.latest(session, count, before))
 
@@ -386,7 +386,7 @@ class Drills:
         """Wait up to 10 s until readers of the ledger can see the drill's leaf, because clients look for it next."""
         sequencer = self._with.sequencer
         try:
-            await self._with.outbox.settle(request_id(Drill.TYPE, report.drill_id))
+            await self._with.outbox.settle(request_id(DrillEntry.TYPE, report.drill_id))
         except KeyquorumError as error:  # the leaf stays in the outbox and is written later
             _log.warning("drill.leaf_delayed", drill=report.drill_id, reason=str(error.reason))
             return
@@ -425,7 +425,7 @@ class Drills:
                 restore_id=around.fanout.restore_id,
             )
 
-        def another() -> tuple[Fanout, Ceremonies]:
+        def another() -> tuple[Fanout, CeremonyManager]:
             fanout = links()
             return fanout, type(around.ceremonies)(
                 around.database,
@@ -437,7 +437,7 @@ class Drills:
 
         fanout = links()
         witnesses = around.witnesses.beside(fanout)
-        releases = Releases(
+        releases = ReleaseRunner(
             fanout, around.sequencer, witnesses, around.jobs, around.database, around.certified, clock=around.clock
         )
         prober = Prober(
@@ -488,10 +488,10 @@ class Drills:
         """Lift the drill's faults at all custodians, or wait until they have ended by themselves. Then lift the
         revocation of the drill's owner, if it is still in force."""
         deadline = time.monotonic() + FAULT_SECONDS
-        missed = await lift_everywhere(self._with.fanout, left.drill_id, left.key_id)
+        missed = await reinstate_everywhere(self._with.fanout, left.drill_id, left.key_id)
         while missed and time.monotonic() < deadline:
             await asyncio.sleep(_UNDO_PAUSE)
-            missed = await lift_everywhere(self._with.fanout, left.drill_id, left.key_id, missed)
+            missed = await reinstate_everywhere(self._with.fanout, left.drill_id, left.key_id, missed)
         if left.lift and await self._revoked():
             await self._with.withdrawals.accept(left.lift)
             await self._with.withdrawals.relay_once()
@@ -513,7 +513,7 @@ class Drills:
             started_at=left.started_at,
             duration_ms=0,
             outcome=DrillOutcome.INTERRUPTED,
-            parts=() if left.kind == FULL else (Part(left.kind, 0, 0, DrillOutcome.INTERRUPTED, cause=text),),
+            parts=() if left.kind == FULL else (DrillPart(left.kind, 0, 0, DrillOutcome.INTERRUPTED, cause=text),),
             timeline=(Moment(0, left.kind, "note", "", text),),
         )
 

@@ -6,8 +6,8 @@ import asyncio
 from collections import Counter
 
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
-from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.drills.probing import Probe
+from keyquorum_coordinator.custodians.connection import CustodianLink
+from keyquorum_coordinator.drills.probing import CanaryProbe
 from keyquorum_coordinator.drills.rehearsal import Rehearsal
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import duration
@@ -153,7 +153,7 @@ async def _spoilt_rotation(drill: Rehearsal, victim: str) -> None:
     )
 
 
-async def _circuit_of(link: Link) -> CircuitState:
+async def _circuit_of(link: CustodianLink) -> CircuitState:
     """The state of the circuit, after a wait of up to 3 s until it is no longer closed."""
     for _ in range(round(_CIRCUIT_SECONDS / _LOOK)):
         if link.circuit_state() is not CircuitState.CLOSED:
@@ -162,7 +162,7 @@ async def _circuit_of(link: Link) -> CircuitState:
     return link.circuit_state()
 
 
-def _before(probe: Probe, seconds: float) -> bool:
+def _before(probe: CanaryProbe, seconds: float) -> bool:
     return probe.quorum_ms is not None and probe.quorum_ms < seconds * 1000
 
 
@@ -172,5 +172,5 @@ def _closed_but(drill: Rehearsal, victim: str) -> bool:
     )
 
 
-def _quorum_times(probes: list[Probe]) -> str:
+def _quorum_times(probes: list[CanaryProbe]) -> str:
     return ", ".join("no key" if each.quorum_ms is None else f"{each.quorum_ms} ms" for each in probes)

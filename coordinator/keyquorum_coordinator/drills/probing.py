@@ -15,21 +15,21 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, admit_key_request
-from keyquorum_coordinator.jobs.releasing.releases import Releases
+from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
 from keyquorum_coordinator.jobs.stored.leaves import denial_of_release
 from keyquorum_coordinator.ledger.outbox import Outbox
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.leaves.types import custodian_seat
+from keyquorum_core.leaves.types import custodian_decision_point
 from keyquorum_core.operators.roster import Roster
-from keyquorum_core.policy.engine import Decision
+from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import KeyRequest, key_subject, sign_key_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_runtime.caller.answers import share_in
 from keyquorum_runtime.rpc.errors import from_status
 
@@ -57,7 +57,7 @@ class Derived:
 
 
 @dataclass(frozen=True, slots=True)
-class Probe:
+class CanaryProbe:
     """The result of one probe.
 
     ``served`` has the custodians with valid shares, and the milliseconds until each answered. ``failed`` has the
@@ -91,9 +91,9 @@ class Prober:
         keys: LoadedKeys,
         roster: Roster,
         quorum: Quorum,
-        releases: Releases,
+        releases: ReleaseRunner,
         outbox: Outbox,
-        decide: Callable[[JobFacts], Decision],
+        decide: Callable[[JobFacts], CedarDecision],
         classifications: Callable[[], list[str]],
         clock: Callable[[], float],
     ) -> None:
@@ -107,14 +107,14 @@ class Prober:
         self.classification = ""
         self._clock = clock
 
-    async def probe(self, key_id: str, epoch: int, known: Derived | None = None) -> Probe:
+    async def probe(self, key_id: str, epoch: int, known: Derived | None = None) -> CanaryProbe:
         """Ask all custodians, and wait for all answers up to the deadline of releases.
 
         ``known`` is the key from an earlier probe, whose key check shows whether this one is right. Raises the errors
         of the ledger and of the coordinator's own policy. Custodians' refusals are in the result."""
         if self.classification:
             return await self._ask(key_id, epoch, known, self.classification)
-        refused: list[Probe] = []
+        refused: list[CanaryProbe] = []
         denials: list[KeyquorumError] = []
         for classification in await asyncio.to_thread(self._classifications):
             try:
@@ -134,7 +134,7 @@ class Prober:
             return refused[0]
         raise denials[-1]
 
-    async def _ask(self, key_id: str, epoch: int, known: Derived | None, classification: str) -> Probe:
+    async def _ask(self, key_id: str, epoch: int, known: Derived | None, classification: str) -> CanaryProbe:
         request = self._request(key_id, epoch, classification)
         envelope = await asyncio.to_thread(sign_key_request, request, self._keys.identity)
         admitted = await asyncio.to_thread(
@@ -162,7 +162,7 @@ class Prober:
         answers.ask()
         return await self._gather(admitted, answers, epoch)
 
-    async def _gather(self, admitted: AdmittedRequest, answers: Answers, epoch: int) -> Probe:
+    async def _gather(self, admitted: AdmittedRequest, answers: Answers, epoch: int) -> CanaryProbe:
         started = time.monotonic()
         arrived: dict[str, int] = {}
         failed: dict[str, KeyquorumError] = {}
@@ -173,7 +173,7 @@ class Prober:
                 async for shown, arrival in stream:
                     elapsed = round((time.monotonic() - started) * 1000)
                     intent = shown.leaf
-                    answers.take_leaf(shown.leaf, shown.proof)
+                    answers.take_entry(shown.leaf, shown.proof)
                     if arrival.answer.WhichOneof("outcome") != "share":
                         failed[arrival.custodian] = from_status(arrival.answer.refusal)
                         continue
@@ -190,7 +190,7 @@ class Prober:
         found = answers.combination(confirmed=False)
         key = None if found is None else Derived(found.key.root, found.key.key_check)
         blamed = found.blamed if found is not None else answers.blamed
-        return Probe(epoch, key, quorum_ms if key is not None else None, tuple(blamed), arrived, failed)
+        return CanaryProbe(epoch, key, quorum_ms if key is not None else None, tuple(blamed), arrived, failed)
 
     async def record_refusals(
         self, document: Manifest | KeyRequest, intent: bytes, errors: Mapping[str, KeyquorumError]
@@ -198,7 +198,7 @@ class Prober:
         """Enter custodians' refusals in the ledger. Without them, the leaf ``intent`` would count as a release."""
         for name, error in errors.items():
             if not isinstance(error, UnavailableError):
-                leaf, seat, now = Leaf.parse(intent), custodian_seat(name), int(self._clock())
+                leaf, seat, now = ReleaseEntry.parse(intent), custodian_decision_point(name), int(self._clock())
                 denial = denial_of_release(document, leaf.manifest_sha256, leaf.job_id, intent, seat, error, now)
                 await self._outbox.write(denial, denial.intent_sha256, seat)
 

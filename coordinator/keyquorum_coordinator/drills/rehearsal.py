@@ -15,18 +15,28 @@ from dataclasses import dataclass
 
 import grpc.aio
 
-from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch
 from keyquorum_coordinator.ceremonies.scheduled_plans import policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.drills.probing import Derived, Probe, Prober
-from keyquorum_coordinator.jobs.releasing.releases import Releases
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.drills.probing import CanaryProbe, Derived, Prober
+from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.drill_report import FULL, KINDS, MAX_CHECKS, MAX_MOMENTS, Check, DrillOutcome, Moment, Part, clip
+from keyquorum_core.drill_report import (
+    FULL,
+    KINDS,
+    MAX_CHECKS,
+    MAX_MOMENTS,
+    DrillCheck,
+    DrillOutcome,
+    DrillPart,
+    Moment,
+    clip,
+)
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -64,12 +74,12 @@ class Tools:
     keys: LoadedKeys
     fanout: Fanout
     witnesses: Witnesses
-    releases: Releases
+    releases: ReleaseRunner
     prober: Prober
-    ceremonies: Ceremonies
-    withdrawals: Withdrawals
+    ceremonies: CeremonyManager
+    withdrawals: RevocationsInForce
     sequencer: Sequencer
-    another: Callable[[], tuple[Fanout, Ceremonies]]
+    another: Callable[[], tuple[Fanout, CeremonyManager]]
     deadline: float
     clock: Callable[[], float]
 
@@ -88,7 +98,7 @@ class Rehearsal:
         self.quorum = tools.fanout.quorum
         self.ids = tuple(sorted(self.quorum.ids))
         self.timeline: list[Moment] = []
-        self.parts: list[Part] = []
+        self.parts: list[DrillPart] = []
         self.keys: dict[int, Derived] = {}
         """The canary's key in each epoch, from the first probe."""
         self.epoch = 0
@@ -96,7 +106,7 @@ class Rehearsal:
         self._began = time.monotonic()
         self._kind = order.kind
         self._part_began = 0
-        self._checks: list[Check] = []
+        self._checks: list[DrillCheck] = []
         self._faulted: list[str] = []
         self._detect: int | None = None
         self._recover: int | None = None
@@ -137,9 +147,9 @@ class Rehearsal:
     def check(self, what: str, passed: bool, *, expected: object, actual: object) -> bool:
         """Add a check to the report. Returns whether it passed."""
         if len(self._checks) < MAX_CHECKS:
-            self._checks.append(Check(clip(what), clip(str(expected)), clip(str(actual)), passed))
+            self._checks.append(DrillCheck(clip(what), clip(str(expected)), clip(str(actual)), passed))
         elif not passed:
-            self._checks[-1] = Check(clip(what), clip(str(expected)), clip(str(actual)), passed)
+            self._checks[-1] = DrillCheck(clip(what), clip(str(expected)), clip(str(actual)), passed)
         self.say("check", f"{'passed' if passed else 'FAILED'}: {what}" + ("" if passed else f"; {actual}"))
         return passed
 
@@ -150,7 +160,7 @@ class Rehearsal:
 
     # -- a part -------------------------------------------------------------------------------------------------------
 
-    async def rehearse(self, kind: str, play: Callable[[Rehearsal], Awaitable[None]]) -> Part:
+    async def rehearse(self, kind: str, play: Callable[[Rehearsal], Awaitable[None]]) -> DrillPart:
         """Run one kind, undo what it injected, and check that everything is as before. Only raises if it is cancelled,
         after everything was undone."""
         self._kind, self._part_began = kind, self.now_ms
@@ -182,11 +192,11 @@ class Rehearsal:
     def skip(self, kind: str, why: str) -> None:
         """Leave out a part of a full drill that can't run this time."""
         self._kind = kind
-        self.parts.append(Part(kind, self.now_ms, 0, DrillOutcome.SKIPPED, cause=clip(why)))
+        self.parts.append(DrillPart(kind, self.now_ms, 0, DrillOutcome.SKIPPED, cause=clip(why)))
         self.say("note", f"skipped: {why}")
         self._kind = FULL
 
-    def _part(self, kind: str, error: KeyquorumError | None, cut: bool) -> Part:
+    def _part(self, kind: str, error: KeyquorumError | None, cut: bool) -> DrillPart:
         passed = error is None and not cut and bool(self._checks) and all(each.passed for each in self._checks)
         outcome = DrillOutcome.INTERRUPTED if cut else DrillOutcome.PASSED if passed else DrillOutcome.FAILED
         failed = next((each.what for each in self._checks if not each.passed), "")
@@ -197,7 +207,7 @@ class Rehearsal:
             cause = "the drill was cancelled, or its coordinator was stopped"
         elif not passed:
             cause = f"failed check: {failed}" if failed else "no checks were made"
-        return Part(
+        return DrillPart(
             kind=kind,
             at_ms=self._part_began,
             duration_ms=self.now_ms - self._part_began,
@@ -262,7 +272,7 @@ class Rehearsal:
         """The canary's newest epoch in the coordinator's database."""
         return await self.tools.ceremonies.key(self.key_id)
 
-    async def probe(self, epoch: int = 0) -> Probe:
+    async def probe(self, epoch: int = 0) -> CanaryProbe:
         """Ask for the canary's key, by default of the current epoch."""
         number = epoch or self.epoch
         found = await self.tools.prober.probe(self.key_id, number, self.keys.get(number))
@@ -270,11 +280,11 @@ class Rehearsal:
             self.keys[number] = found.key
         return found
 
-    def right(self, probe: Probe) -> bool:
+    def right(self, probe: CanaryProbe) -> bool:
         """Whether the probe got a key, and it is the same as in the first probe of this epoch."""
         return probe.key is not None and probe.key.same(self.keys.get(probe.epoch))
 
-    async def until(self, wanted: Callable[[Probe], bool], seconds: float = _BACK_SECONDS) -> Probe:
+    async def until(self, wanted: Callable[[CanaryProbe], bool], seconds: float = _BACK_SECONDS) -> CanaryProbe:
         """Probe until ``wanted`` returns true or time is up. Returns the last probe."""
         deadline = time.monotonic() + seconds
         while True:
@@ -363,7 +373,7 @@ class Rehearsal:
             except KeyquorumError as error:
                 self.say("undo", f"failed, will be repeated: {error.reason}: {error.message}")
         if self._faulted:
-            missed = await lift_everywhere(self.tools.fanout, self.order.drill_id, self.key_id)
+            missed = await reinstate_everywhere(self.tools.fanout, self.order.drill_id, self.key_id)
             self._missed = missed
             text = (
                 "faults lifted" if not missed else f"not reached: {', '.join(missed)}; faults end there by themselves"
@@ -372,9 +382,9 @@ class Rehearsal:
 
     # -- ceremonies ---------------------------------------------------------------------------------------------------
 
-    async def plan(self, kind: Kind, number: int) -> CeremonyPlan:
+    async def plan(self, kind: CeremonyKind, number: int) -> CeremonyPlan:
         """The plan of a ceremony that the canary's policy orders."""
-        subject = number if kind is Kind.DESTROY else (await self.newest()).epoch
+        subject = number if kind is CeremonyKind.DESTROY else (await self.newest()).epoch
         certificate = await self.tools.ceremonies.certificate(self.key_id, subject)
         return policy_plan(
             read_certificate(certificate),
@@ -384,10 +394,10 @@ class Rehearsal:
             now=int(self.tools.clock()),
         )
 
-    async def rotate(self, ceremonies: Ceremonies | None = None) -> int:
+    async def rotate(self, ceremonies: CeremonyManager | None = None) -> int:
         """Make the canary's next epoch. Returns its number. Raises the error that stopped the rotation."""
         before = await self.newest()
-        plan = await self.plan(Kind.ROTATE, before.epoch + 1)
+        plan = await self.plan(CeremonyKind.ROTATE, before.epoch + 1)
         try:
             await self.follow(plan, ceremonies)
         except KeyquorumError as error:  # a cancelled ceremony may have used this epoch number
@@ -398,7 +408,7 @@ class Rehearsal:
             return again.epoch
         return plan.epoch
 
-    async def follow(self, plan: CeremonyPlan, ceremonies: Ceremonies | None = None) -> None:
+    async def follow(self, plan: CeremonyPlan, ceremonies: CeremonyManager | None = None) -> None:
         """Run a ceremony to its end, and add its steps to the timeline."""
         runs = ceremonies or self.tools.ceremonies
         async with aclosing(runs.run(unsigned_plan(plan))) as steps:
@@ -414,7 +424,7 @@ class Rehearsal:
         gone = []
         for each in epochs:
             if each.state == "retired":
-                await self.follow(await self.plan(Kind.DESTROY, each.epoch))
+                await self.follow(await self.plan(CeremonyKind.DESTROY, each.epoch))
                 self.keys.pop(each.epoch, None)
                 gone.append(each.epoch)
         return gone
@@ -434,7 +444,7 @@ class Rehearsal:
             await asyncio.sleep(_PAUSE)
 
 
-async def lift_everywhere(fanout: Fanout, drill_id: str, key_id: str, names: Iterable[str] = ()) -> list[str]:
+async def reinstate_everywhere(fanout: Fanout, drill_id: str, key_id: str, names: Iterable[str] = ()) -> list[str]:
     """End a drill's faults at all custodians, or at ``names``. Returns the custodians that can't be reached.
     Idempotent."""
     request = pb.LiftFaultRequest(drill_id=drill_id, key_id=key_id)

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Callable, Mapping
 from contextlib import aclosing
 
-from keyquorum_coordinator.drills.engine import Drills
+from keyquorum_coordinator.drills.engine import DrillEngine
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_core.errors import KeyquorumError
@@ -33,7 +33,7 @@ def due(schedule: Mapping[str, int], records: Mapping[str, KindRecord], now: int
 class Schedule:
     """Runs due drills, and undoes drills that another coordinator left behind. ``clock`` returns unix seconds."""
 
-    def __init__(self, drills: Drills, clock: Callable[[], float]) -> None:
+    def __init__(self, drills: DrillEngine, clock: Callable[[], float]) -> None:
         self._drills = drills
         self._clock = clock
         self._refused: dict[str, int] = {}

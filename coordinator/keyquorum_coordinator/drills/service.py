@@ -1,4 +1,4 @@
-"""The gRPC service ``Drills``: translates protobuf messages to domain values and back. It makes no decisions."""
+"""The gRPC service ``DrillEngine``: translates protobuf messages to domain values and back. It makes no decisions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
-from keyquorum_coordinator.drills.engine import Drills, Event
+from keyquorum_coordinator.drills.engine import DrillEngine, TimelineEvent
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_core.drill_report import ABOUT, FULL, NAMES
@@ -21,7 +21,7 @@ Context = Any
 
 
 class DrillsService(rpc.DrillsServicer):
-    def __init__(self, drills: Drills) -> None:
+    def __init__(self, drills: DrillEngine) -> None:
         self._drills = drills
 
     async def List(self, request: pb.ListDrillsRequest, context: Context) -> pb.ListDrillsResponse:
@@ -57,14 +57,14 @@ class DrillsService(rpc.DrillsServicer):
         return pb.DrillReport(report=await self._drills.report(request.drill_id))
 
 
-async def kind_messages(drills: Drills) -> list[pb.DrillKind]:
+async def kind_messages(drills: DrillEngine) -> list[pb.DrillKind]:
     """All kinds of drills, with the times of their last success and next scheduled run."""
     records = await drills.kinds()
     about = {**ABOUT, FULL: "all kinds above, one after the other"}
     return [_kind(drills, kind, about[kind], records.get(kind, KindRecord())) for kind in NAMES]
 
 
-def _kind(drills: Drills, kind: str, about: str, record: KindRecord) -> pb.DrillKind:
+def _kind(drills: DrillEngine, kind: str, about: str, record: KindRecord) -> pb.DrillKind:
     every = drills.settings.schedule.get(kind, 0)
     return pb.DrillKind(
         kind=kind,
@@ -76,7 +76,7 @@ def _kind(drills: Drills, kind: str, about: str, record: KindRecord) -> pb.Drill
     )
 
 
-def _event(event: Event) -> pb.DrillEvent:
+def _event(event: TimelineEvent) -> pb.DrillEvent:
     moment = event.moment
     return pb.DrillEvent(
         drill_id=event.drill_id,

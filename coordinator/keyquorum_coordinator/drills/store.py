@@ -20,7 +20,7 @@ from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import DrillPartRow, DrillRow
 from keyquorum_core.drill_report import FULL, DrillOutcome, DrillReport
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.leaves.types import Drill
+from keyquorum_core.leaves.types import DrillEntry
 from keyquorum_core.times import duration
 
 LEASE_SECONDS: Final = 10
@@ -28,7 +28,7 @@ RUNNING: Final = "running"
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class DrillSummary:
     """One drill. ``started_at`` is unix seconds."""
 
     drill_id: str
@@ -139,7 +139,7 @@ def end(session: Session, found: DrillReport, envelope: bytes, runner: str, now:
                     duration_ms=part.duration_ms,
                 )
             )
-    leaf = Drill(
+    leaf = DrillEntry(
         drill=found.kind,
         passed=found.passed,
         report_sha256=found.digest,
@@ -202,14 +202,14 @@ def report(session: Session, drill_id: str) -> bytes:
     return bytes(row.report)
 
 
-def latest(session: Session, count: int, before: str) -> list[Summary]:
+def latest(session: Session, count: int, before: str) -> list[DrillSummary]:
     query = select(DrillRow).order_by(DrillRow.started_at.desc(), DrillRow.drill_id).limit(count)
     if before:
         start = session.scalar(select(DrillRow.started_at).where(DrillRow.drill_id == before)) or 0
         same = (DrillRow.started_at == start) & (DrillRow.drill_id > before)
         query = query.where((DrillRow.started_at < start) | same)
     return [
-        Summary(row.drill_id, row.kind, row.key_id, row.started_at, row.duration_ms, row.state, row.report_sha256)
+        DrillSummary(row.drill_id, row.kind, row.key_id, row.started_at, row.duration_ms, row.state, row.report_sha256)
         for row in session.scalars(query)
     ]
 

@@ -18,7 +18,7 @@ _RECOVERY_SECONDS: Final = 1.0
 """How long a caller waits to learn whether a known failure is over."""
 
 
-class Probe:
+class StorageProbe:
     """At most one run of ``check`` is under way, so that a store that hangs does not collect threads."""
 
     def __init__(

@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 
 from keyquorum_coordinator.api.cluster_status import StatusReporter
-from keyquorum_coordinator.api.outlook import OutlookAsker
-from keyquorum_coordinator.background import Shared
+from keyquorum_coordinator.api.outlook import DryRunClient
+from keyquorum_coordinator.background import SharedComputation
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.custodians.quotas import busy_owners
 from keyquorum_coordinator.health.storage import StorageHealth
-from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
-from keyquorum_coordinator.storage.index.records import Records
+from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
+from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.outlook import findings
 from keyquorum_runtime.outlook.calendar import CalendarEntry
@@ -30,12 +30,12 @@ class Readiness:
     def __init__(
         self,
         reporter: StatusReporter,
-        asker: OutlookAsker,
+        asker: DryRunClient,
         fanout: Fanout,
-        confirmation: Confirmation,
+        confirmation: NewestLogCheck,
         storage: StorageHealth,
         storage_faults: Callable[[], Awaitable[StorageFaults]],
-        records: Records,
+        records: RecordWriter,
         workers_obstacle: Callable[[], str],
         clock: Callable[[], float],
     ) -> None:
@@ -48,7 +48,7 @@ class Readiness:
         self._records = records
         self._workers_obstacle = workers_obstacle
         self._clock = clock
-        self._look = Shared(self._ask)
+        self._look = SharedComputation(self._ask)
         self._from_last_look: list[Finding] = []
 
     async def look(self) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
@@ -97,7 +97,7 @@ class Readiness:
             *findings.admission_findings(refusal),
             *(findings.previous_rule_finding(key_id, until) for key_id, until in awaiting_renewal.items()),
             *_weakened_keys(prospects, self._reporter.absent()),
-            *findings.prospect_findings(prospects, int(self._clock())),
+            *findings.readiness_findings(prospects, int(self._clock())),
         ]
         return prospects, calendar
 

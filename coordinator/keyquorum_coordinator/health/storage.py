@@ -10,7 +10,7 @@ from typing import Final
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.health.probe import Probe
+from keyquorum_coordinator.health.probe import StorageProbe
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.storage.database import ClockRow, Database
 from keyquorum_coordinator.storage.engine import use_disk_space
@@ -43,12 +43,15 @@ class StorageHealth:
         self._on_change = on_change
         self._failing: set[str] = set()
         self._path = f"health/{secrets.token_hex(8)}"
-        self.database_reads = Probe("the coordinator's database", self._read_database, self._changed)
-        self.store_reads = Probe("the object store", self._read_store, self._changed)
-        self._store_writes = Probe("the object store", self._write_store, self._changed)
+        self.database_reads = StorageProbe("the coordinator's database", self._read_database, self._changed)
+        self.store_reads = StorageProbe("the object store", self._read_store, self._changed)
+        self._store_writes = StorageProbe("the object store", self._write_store, self._changed)
         self._probes = {
-            DATABASE: (self.database_reads, Probe("the coordinator's database", self._write_database, self._changed)),
-            LEDGER_DATABASE: (Probe("the ledger's database", check_ledger, self._changed),),
+            DATABASE: (
+                self.database_reads,
+                StorageProbe("the coordinator's database", self._write_database, self._changed),
+            ),
+            LEDGER_DATABASE: (StorageProbe("the ledger's database", check_ledger, self._changed),),
             STORE: (self.store_reads, self._store_writes),
         }
 
@@ -70,10 +73,10 @@ class StorageHealth:
         finally:
             await asyncio.gather(*(probe.close() for probe in self._all()))
 
-    def _all(self) -> list[Probe]:
+    def _all(self) -> list[StorageProbe]:
         return [probe for probes in self._probes.values() for probe in probes]
 
-    async def _repeat(self, probe: Probe) -> None:
+    async def _repeat(self, probe: StorageProbe) -> None:
         while True:
             await asyncio.sleep(_EVERY_SECONDS)
             if probe is self._store_writes and not (probe.error or self._artifacts.failed_write):

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data.blocks import Blocks
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_coordinator.ledger.heirs import NameHolders
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.objects import ObjectStorage
@@ -25,7 +25,7 @@ from keyquorum_core.changes.owners import data_set_topic
 from keyquorum_core.changes.topics import ROSTER, UPGRADED
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import UnavailableError
-from keyquorum_runtime.blocks.layout import Layout
+from keyquorum_runtime.blocks.layout import BlockLayout
 from keyquorum_runtime.outlook.storage import MAX_UNUSABLE, data_tag
 
 _BATCH: Final = 8
@@ -44,7 +44,7 @@ _NO_NAME: Final = (
 class StoredData:
     """Only one call of :meth:`look` may run at a time."""
 
-    def __init__(self, database: Database, objects: ObjectStorage, authority: Authority, heirs: Heirs) -> None:
+    def __init__(self, database: Database, objects: ObjectStorage, authority: Authority, heirs: NameHolders) -> None:
         self._heirs = heirs
         self._database = database
         self._objects = objects
@@ -86,7 +86,7 @@ class StoredData:
             return ""
         header, has_name = stored
         about = header.description
-        blocks = Blocks(self._objects, Layout(digest, about.body_size, about.block_hash))
+        blocks = Blocks(self._objects, BlockLayout(digest, about.body_size, about.block_hash))
         if has_name and not await self._has_usable_name(header):
             why = _NO_NAME
         elif not await _has_blocks(blocks, bytes.fromhex(about.body_sha256)):

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from keyquorum_coordinator.jobs.stored.leaves import decision_of, submission_leaf
+from keyquorum_coordinator.jobs.stored.leaves import decision_of, submission_entry
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
@@ -24,7 +24,7 @@ from keyquorum_core.job import manifest as manifests
 from keyquorum_core.job.manifest import Manifest, ResultStatement, peek_manifest
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy import facts as policy_facts
-from keyquorum_core.policy.engine import Decision
+from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.release.clocks import compared
 from keyquorum_core.release.key_request import KeyRequest
 
@@ -33,7 +33,7 @@ _KEPT_FACTS = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class JobFacts:
+class StoredJobFacts:
     """The facts from a stored manifest that leaves and limits need. Digests are lower-case hex."""
 
     manifest: Manifest
@@ -41,22 +41,24 @@ class JobFacts:
     owner_recipient_sha256: str
 
 
-_facts: Cache[str, JobFacts] = Cache(_KEPT_FACTS)
+_facts: Cache[str, StoredJobFacts] = Cache(_KEPT_FACTS)
 
 
-def facts_of(job: StoredJob) -> JobFacts:
+def facts_of(job: StoredJob) -> StoredJobFacts:
     """The facts of a job whose manifest was admitted. They are cached, so that releases don't wait for parsing."""
     known = _facts.use(job.job_id)
     if known is not None:
         return known
     payload = peek_payload(job.manifest, manifests.MANIFEST_TYPE, "manifest")
     manifest = manifests.parse(payload)
-    facts = JobFacts(manifest, hashlib.sha256(payload).hexdigest(), hashlib.sha256(manifest.owner_hpke).hexdigest())
+    facts = StoredJobFacts(
+        manifest, hashlib.sha256(payload).hexdigest(), hashlib.sha256(manifest.owner_hpke).hexdigest()
+    )
     _facts[job.job_id] = facts
     return facts
 
 
-class Epochs(Protocol):
+class EpochLookup(Protocol):
     """The known key epochs: the state of one (None if unknown), and all of them in order."""
 
     def state(self, key_id: str, epoch: int) -> str | None: ...
@@ -67,8 +69,8 @@ def admit(
     envelope: bytes,
     caller: str,
     now: int,
-    epochs: Epochs,
-    decide: Callable[[policy_facts.JobFacts], Decision],
+    epochs: EpochLookup,
+    decide: Callable[[policy_facts.JobFacts], CedarDecision],
 ) -> NewJob:
     """The job that a manifest asks for. ``decide`` applies the coordinator's policy, and raises for a denied job.
 
@@ -91,7 +93,7 @@ def admit(
         epoch=manifest.epoch,
         manifest=envelope,
         not_after=manifest.not_after,
-        leaf=submission_leaf(manifest, payload, now, decision_of(decision)),
+        leaf=submission_entry(manifest, payload, now, decision_of(decision)),
     )
 
 
@@ -110,8 +112,8 @@ def admit_key_request(
     envelope: bytes,
     caller: str,
     now: int,
-    epochs: Epochs,
-    decide: Callable[[policy_facts.JobFacts], Decision],
+    epochs: EpochLookup,
+    decide: Callable[[policy_facts.JobFacts], CedarDecision],
 ) -> AdmittedRequest:
     """As :func:`admit`, for a key request: the owner wants a key for its own data."""
     _check_size(envelope)
@@ -122,7 +124,7 @@ def admit_key_request(
     payload = request.payload()
     job_id = manifests.job_id(payload)
     decision = decide(policy_facts.JobFacts.of(request, job_id))
-    leaf = submission_leaf(request, payload, now, decision_of(decision))
+    leaf = submission_entry(request, payload, now, decision_of(decision))
     return AdmittedRequest(envelope, request, job_id, hashlib.sha256(payload).hexdigest(), leaf)
 
 
@@ -158,7 +160,7 @@ def _check_window(manifest: Manifest | KeyRequest, now: int) -> None:
         raise
 
 
-def _check_epoch(manifest: Manifest | KeyRequest, epochs: Epochs) -> None:
+def _check_epoch(manifest: Manifest | KeyRequest, epochs: EpochLookup) -> None:
     state = epochs.state(manifest.key_id, manifest.epoch)
     if state is None:
         raise _unknown(manifest, epochs.all())
@@ -189,7 +191,7 @@ def _unknown(manifest: Manifest | KeyRequest, known: Sequence[tuple[str, int]]) 
     )
 
 
-def check_opening(job: StoredJob, envelope: bytes, bundle: ArtifactState) -> None:
+def check_key_commitment(job: StoredJob, envelope: bytes, bundle: ArtifactState) -> None:
     """Check that the owner's signed opening is for this job and names the stored bundle.
 
     Raises ``SIGNATURE…``, ``WRONG_JOB``, ``STATE`` (the bundle is not complete), ``DIGEST`` (a different bundle).

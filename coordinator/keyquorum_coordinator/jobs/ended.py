@@ -24,7 +24,7 @@ from keyquorum_core.changes.owners import (
     replaced,
     withdrawn,
 )
-from keyquorum_core.changes.state import Effect, State
+from keyquorum_core.changes.state import Effect, LedgerState
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
@@ -32,7 +32,7 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id_of
 
 
-def follow(session: Session, state: State, effect: Effect, content: bytes) -> None:
+def follow(session: Session, state: LedgerState, effect: Effect, content: bytes) -> None:
     """Mark what this valid change ends."""
     kind = effect.topic.kind
     ids = [each.name for each in effect.marks if each.kind == "ended"]
@@ -53,7 +53,7 @@ def follow(session: Session, state: State, effect: Effect, content: bytes) -> No
 
 
 def mark_grants(
-    session: Session, state: State, which: ColumnElement[bool], identity: PublicIdentity | None = None
+    session: Session, state: LedgerState, which: ColumnElement[bool], identity: PublicIdentity | None = None
 ) -> None:
     """Only the identity in the data set's header can end a grant. ``identity`` stands in if the data set is gone."""
     for row in session.scalars(select(GrantRow).where(which, ~GrantRow.revoked)).all():
@@ -66,7 +66,7 @@ def mark_grants(
             things.changed(session, things.GRANT, row.grant_id)
 
 
-def mark_services(session: Session, state: State, which: ColumnElement[bool]) -> None:
+def mark_services(session: Session, state: LedgerState, which: ColumnElement[bool]) -> None:
     running = select(ServiceRow.service_id, ServiceRow.manifest).where(which, ~ServiceRow.revoked)
     for service_id, envelope in session.execute(running).all():
         manifest = peek_manifest(envelope)
@@ -77,7 +77,7 @@ def mark_services(session: Session, state: State, which: ColumnElement[bool]) ->
             services.revoke(manifest.owner, service_id, session)
 
 
-def _has_ended(grant: Grant, header: DataSetHeader, state: State) -> bool:
+def _has_ended(grant: Grant, header: DataSetHeader, state: LedgerState) -> bool:
     about = header.description
     if state.newest(ended(about.owner_identity, grant.id)) is not None:
         return True

@@ -1,9 +1,9 @@
 """Decides with the coordinator's own policies whether a job may be submitted (docs/spec/policy.md).
 
 A denial here saves owners and custodians work. An approval gives no rights, because each custodian decides for itself.
-The rules are in :class:`~keyquorum_core.policy.seat.PolicySeat`. This module loads the policy bundle and the lists from
-files ``KIND.json`` in the bulletins folder, and checks for changes at every submission. They must be signed by the
-policy signers that the configuration names.
+The rules are in :class:`~keyquorum_core.policy.seat.PolicyDecisionPoint`. This module loads the policy bundle and the
+lists from files ``KIND.json`` in the bulletins folder, and checks for changes at every submission. They must be signed
+by the policy signers that the configuration names.
 
 The database keeps the latest accepted document of each kind. A restart, a deleted file or another replica therefore
 can't bring an older document back. If a file is refused, the last accepted document stays in force.
@@ -38,11 +38,11 @@ from keyquorum_core.operators.bulletin import (
 from keyquorum_core.operators.roster import parse_operators, peek_roster
 from keyquorum_core.policy.advice import named_classifications
 from keyquorum_core.policy.bundle import EXPORT, POLICY_KIND, SANCTIONS, policy_kind
-from keyquorum_core.policy.engine import Decision, PolicyEngine
-from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Seat
-from keyquorum_core.policy.foresight import Foresight, Known
+from keyquorum_core.policy.engine import CedarDecision, PolicyEngine
+from keyquorum_core.policy.facts import DecidingRole, JobFacts, QuorumFacts
+from keyquorum_core.policy.foresight import Foresight, KnownFacts
 from keyquorum_core.policy.lists import LIST_KINDS, ControlledList
-from keyquorum_core.policy.seat import PolicySeat, SteadyTime
+from keyquorum_core.policy.seat import PolicyDecisionPoint, SteadyTime
 from keyquorum_core.quorum import Quorum
 from keyquorum_runtime.disk.atomic import publish, write_staged
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
@@ -52,7 +52,7 @@ from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
 from keyquorum_runtime.system.logs import logger
 
-SEAT: Final = Seat("coordinator")
+SEAT: Final = DecidingRole("coordinator")
 KINDS: Final[tuple[BulletinKind[object], ...]] = (policy_kind(SEAT), EXPORT, SANCTIONS)
 _HOW_TO_INSTALL: Final = (
     "Sign policies with `keyquorum policy sign`, and run `keyquorum-coordinator install FILE --dir DIR`"
@@ -221,7 +221,9 @@ class CoordinatorPolicy:
         documents = _Documents(
             config.path(config.bulletins), policy_signers(config), config.cluster, database, self._time.now, cluster_id
         )
-        self._seat = PolicySeat(SEAT, QuorumFacts.of(quorum), documents, self._time, how_to_install=_HOW_TO_INSTALL)
+        self._seat = PolicyDecisionPoint(
+            SEAT, QuorumFacts.of(quorum), documents, self._time, how_to_install=_HOW_TO_INSTALL
+        )
         self._documents = documents
         self._lock = threading.Lock()
         self._foresight: tuple[PolicyEngine, Foresight] | None = None
@@ -256,7 +258,7 @@ class CoordinatorPolicy:
             self._foresight = engine, Foresight(engine.policies)
         found = dict.fromkeys(named_classifications(engine.policies, ANY)[:MAX_CLASSIFICATIONS], "")
         for name in found:
-            known = Known(frozenset[str]() if name == ANY else frozenset({"classification"}), time=True)
+            known = KnownFacts(frozenset[str]() if name == ANY else frozenset({"classification"}), time=True)
             try:
                 self._foresight[1].require(situation, situation.submit(JobFacts("", "", name)), known)
             except KeyquorumError as error:
@@ -264,13 +266,13 @@ class CoordinatorPolicy:
         return found
 
     def classifications(self) -> list[str]:
-        """The classifications that the policy names. Raises as :meth:`PolicySeat.in_force`."""
+        """The classifications that the policy names. Raises as :meth:`PolicyDecisionPoint.in_force`."""
         with self._lock:
             engine, _ = self._seat.in_force()
         return [name for name in named_classifications(engine.policies, ANY)[:MAX_CLASSIFICATIONS] if name != ANY]
 
-    def check_submission(self, job: JobFacts) -> Decision:
-        """Decide whether a job may be submitted. Raises as :meth:`PolicySeat.decide`, and ``STORAGE``."""
+    def check_submission(self, job: JobFacts) -> CedarDecision:
+        """Decide whether a job may be submitted. Raises as :meth:`PolicyDecisionPoint.decide`, and ``STORAGE``."""
         with self._lock:
             return self._seat.check_submission(job)
 

@@ -11,13 +11,13 @@ from dataclasses import replace
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.admission import check_statement
-from keyquorum_coordinator.jobs.releasing.releases import ReleaseRecord, Releases
+from keyquorum_coordinator.jobs.releasing.releases import ReleaseRecord, ReleaseRunner
 from keyquorum_coordinator.jobs.stored import moves, seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.stored.uploads import WriteRight
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.derivation import MOST_KEYS
 from keyquorum_core.encoding.names import within
@@ -28,7 +28,7 @@ from keyquorum_core.job.ranks import MAX_SEALED_NOTE, RANK_KINDS, Card
 class Ranks:
     """Its methods raise :class:`RefusedError` (``ROLE``) for a caller without a rank in the job's present attempt."""
 
-    def __init__(self, jobs: JobStore, releases: Releases, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, jobs: JobStore, releases: ReleaseRunner, clock: Callable[[], float] = time.time) -> None:
         self._database = jobs.database
         self._releases = releases
         self._clock = clock
@@ -100,12 +100,12 @@ class Ranks:
         await self._database.write(work)
 
     async def others(self, job_id: str) -> list[tuple[ReleaseRecord, bytes]]:
-        """The recorded releases to the ranks from 1 on, each with its proof as in :meth:`Releases.proof`."""
+        """The recorded releases to the ranks from 1 on, each with its proof as in :meth:`ReleaseRunner.proof`."""
         records = [each for rank, each in (await self._releases.of_ranks(job_id)).items() if rank]
         return [(each, await self._releases.proof(each)) for each in records]
 
 
-def _held(session: Session, job_id: str, worker: str, seat: str) -> SeatRow:
+def _held(session: Session, job_id: str, worker: str, seat: str) -> RankRow:
     row = moves.row_of(session, job_id)
     if row.state not in HELD:
         raise moves.not_held(job_id, JobState(row.state), "", worker)

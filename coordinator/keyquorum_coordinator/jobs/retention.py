@@ -29,7 +29,7 @@ from keyquorum_coordinator.storage.index import things
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
-from keyquorum_core.leaves.types import Result, parse_leaf
+from keyquorum_core.leaves.types import ResultEntry, parse_ledger_entry
 from keyquorum_runtime.system.logs import logger
 
 _EVERY_SECONDS: Final = 300.0
@@ -89,7 +89,7 @@ class Retention:
                 f"job {job_id} holds files of an array that has not finished, so it can't be deleted",
                 next_step="Wait for the other jobs, or cancel them",
             )
-        await self._outbox.settle(request_id(Result.TYPE, job_id))
+        await self._outbox.settle(request_id(ResultEntry.TYPE, job_id))
         own = select(ArtifactRow.kind).where(ArtifactRow.job_id == job_id)
         kinds = set(await self._database.read(lambda session: session.scalars(own).all()))
 
@@ -110,7 +110,7 @@ class Retention:
 
     async def refuse_deleted(self, job_id: str) -> None:
         """Raises :class:`StateError` (``EXISTS``) for a deleted job, because the ledger has one end for each job."""
-        ended = await self._sequencer.find(request_id(Result.TYPE, job_id)) is not None
+        ended = await self._sequencer.find(request_id(ResultEntry.TYPE, job_id)) is not None
         if ended and await self._database.read(lambda session: session.get(JobRow, job_id) is None):
             raise StateError(Reason.EXISTS, f"job {job_id} has finished and was deleted", next_step="Submit a new job")
 
@@ -118,11 +118,11 @@ class Retention:
         """End the job, and raise :class:`StateError` (``STATE``), if the ledger has its end. A restored database lacks
         that end if the store has lost its record, or hides it."""
         await self._sequencer.require_writable()
-        found = await self._sequencer.find(request_id(Result.TYPE, job_id))
+        found = await self._sequencer.find(request_id(ResultEntry.TYPE, job_id))
         if found is None:
             return
-        end = parse_leaf(found[1])
-        outcome = end.outcome if isinstance(end, Result) else "ended"
+        end = parse_ledger_entry(found[1])
+        outcome = end.outcome if isinstance(end, ResultEntry) else "ended"
         error = StateError(
             Reason.STATE, f"job {job_id} is {outcome} in the ledger, but the coordinator has lost the record of its end"
         )

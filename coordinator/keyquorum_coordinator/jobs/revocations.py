@@ -27,16 +27,16 @@ from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.contents import unpadded
-from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_coordinator.ledger.heirs import NameHolders
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.teams import Teams
 from keyquorum_coordinator.storage.database import BulletinRow, Database, OutboxRow, ReleaseRow
 from keyquorum_coordinator.storage.plain import look_up, within
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.naming import Claimed
+from keyquorum_core.attestation.naming import UnverifiedEvidence
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.changes.topics import document_topic
 from keyquorum_core.changes.transfers import retired_error
@@ -46,7 +46,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.leaves.types import JobSubmitted
-from keyquorum_core.leaves.types import Revocation as RevocationLeaf
+from keyquorum_core.leaves.types import RevocationEntry as RevocationLeaf
 from keyquorum_core.operators.bulletin import (
     CHANGE_TYPE,
     Bulletin,
@@ -57,7 +57,7 @@ from keyquorum_core.operators.bulletin import (
 )
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.system.logs import logger
 
 MAX_RELAYED: Final = 3 << 20
@@ -68,17 +68,17 @@ _TOPIC: Final = document_topic(REVOCATIONS.name)
 _log = logger()
 
 
-class Withdrawals:
+class RevocationsInForce:
     """The revocations in force at this coordinator. ``on_leaf`` is called when leaves are in the outbox."""
 
     def __init__(
         self,
         database: Database,
         fanout: Fanout,
-        heirs: Heirs,
+        heirs: NameHolders,
         jobs: JobStore,
         roster: Roster,
-        changes: Changes,
+        changes: ChangeRecorder,
         authority: Authority,
         *,
         clock: Callable[[], float] = time.time,
@@ -305,7 +305,9 @@ class Withdrawals:
         if all(each.heir_fingerprint != signer for each in await self.heirs.steps(owner, sure=True)):
             raise RefusedError(Reason.UNKNOWN_OWNER, "a stranger has signed this header", actual=signer)
 
-    async def check_deletion(self, order: bytes, kind: str, subject: str, peer: Peer, owner: PublicIdentity) -> None:
+    async def check_deletion(
+        self, order: bytes, kind: str, subject: str, peer: AuthenticatedPeer, owner: PublicIdentity
+    ) -> None:
         """Check the signed order to delete something of this owner. Its heir can sign it too, and so can the identity
         that has its name now, or a member who may store. Raises as
         :meth:`Deletion.signer_of` and :meth:`check_signer`."""
@@ -358,7 +360,7 @@ class Withdrawals:
                 continue
 
     async def relay_once(self) -> None:
-        """Enter the document in the ledger. Raises ``STORAGE``, and the errors of :meth:`Changes.enter`."""
+        """Enter the document in the ledger. Raises ``STORAGE``, and the errors of :meth:`ChangeRecorder.enter`."""
         row = await self._database.read(_version)
         if row is not None:
             await self._pass_on(*row)
@@ -394,7 +396,7 @@ def _evidence(session: Session) -> Sequence[tuple[str, bytes]]:
     rows = session.execute(select(ReleaseRow.worker, ReleaseRow.evidence).join(latest, both))
     # A revoked rank could stay in its job's network by saying that it is done, or behind another one with its name.
     ranks = session.execute(
-        seats.of_held_jobs().where(SeatRow.signer != "").with_only_columns(SeatRow.worker, SeatRow.evidence)
+        seats.of_held_jobs().where(RankRow.signer != "").with_only_columns(RankRow.worker, RankRow.evidence)
     )
     return [(worker, bytes(evidence)) for worker, evidence in (*rows, *ranks)]
 
@@ -412,7 +414,7 @@ class _Search:
         by_key = self.revocations.find("worker", hashlib.sha256(document.hpke_key).hexdigest())
         if by_key is not None or not (self._hardware or self._measurements):
             return by_key
-        claimed = Claimed(document)
+        claimed = UnverifiedEvidence(document)
         for entries, holds in ((self._hardware, claimed.hardware), (self._measurements, claimed.measurement)):
             for entry in entries:
                 if holds(*entry.subject.split(":", 1)):

@@ -19,7 +19,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.subjects import MAX_FOUND, Known
+from keyquorum_core.subjects import MAX_FOUND, KnownSubject
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 
@@ -29,7 +29,7 @@ def _of_change(content: bytes) -> PublicIdentity:
         raise RefusedError(Reason.UNKNOWN_OWNER, "a cancellation can have a delegate's identity")
     if change.kind == transfers.ACCEPTANCE:
         return transfers.Acceptance.read(change).identity
-    return owners.KINDS.get(change.kind, transfers.Transfer).read(change).identity
+    return owners.KINDS.get(change.kind, transfers.OwnerTransfer).read(change).identity
 
 
 _TRACES: Final[tuple[tuple[Any, Any, Any, Callable[[bytes], PublicIdentity]], ...]] = (
@@ -55,7 +55,7 @@ def find_subject(target: str, text: str, session: Session) -> pb.FindSubjectResp
         return pb.FindSubjectResponse(known=bool(session.scalar(select(BulletinRow.kind).filter_by(digest=text))))
     if target != "owner":
         return pb.FindSubjectResponse()
-    found = {(name, each) for name, each in _owners(session) if Known.owner(each, name).matches(text)}
+    found = {(name, each) for name, each in _owners(session) if KnownSubject.owner(each, name).matches(text)}
     return pb.FindSubjectResponse(
         owners=[pb.KnownOwner(name=name, identity=identity.to_bytes()) for name, identity in found][:MAX_FOUND]
     )

@@ -17,21 +17,21 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.admission import facts_of
-from keyquorum_coordinator.jobs.releasing.releases import Releases
+from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
 from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_coordinator.ledger.outbox import enter, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
 from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_coordinator.storage.rows import add_row, copies
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.telemetry import MAX_CONTENT, NO_BATCH, Batch, check_content, open_batch
-from keyquorum_core.leaves.types import Telemetry as TelemetryLeaf
+from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.ledger.tlog_proof import TlogProof
 
 MAX_JOB_BYTES = 64 << 20
@@ -59,7 +59,7 @@ class TelemetryStore:
         self,
         database: Database,
         jobs: JobStore,
-        releases: Releases,
+        releases: ReleaseRunner,
         sequencer: Sequencer,
         *,
         clock: Callable[[], float] = time.time,
@@ -142,7 +142,7 @@ class TelemetryStore:
     async def _of_rank(self, peer: str, job_id: str, signer: str) -> bytes:
         """Ranks can share a name, so their evidence is found by its signing key."""
         await self._releases.written(job_id)
-        seated = select(SeatRow.evidence).filter_by(job_id=job_id, worker=peer, signer=signer)
+        seated = select(RankRow.evidence).filter_by(job_id=job_id, worker=peer, signer=signer)
         begun = select(TelemetryRow.evidence).filter_by(job_id=job_id, peer=peer, worker_sha256=signer, sequence=0)
         known = await self._database.read(lambda session: session.scalar(seated) or session.scalar(begun))
         if known is not None:

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import grpc.aio
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.encoding.strict_json import compact
@@ -24,7 +24,7 @@ _TIMEOUT = 30.0
 
 
 async def fetch_certificate(
-    links: Mapping[str, Link],
+    links: Mapping[str, CustodianLink],
     rosters: Sequence[Roster],
     key_id: str,
     epoch: int,
@@ -41,7 +41,7 @@ async def fetch_certificate(
     request = pb.GetCertificateRequest(key_id=key_id, epoch=epoch)
     unverified: Counter[bytes] = Counter()
 
-    async def ask(link: Link) -> bytes:
+    async def ask(link: CustodianLink) -> bytes:
         with suppress(grpc.aio.AioRpcError, KeyquorumError):
             return (await link.ceremonies.GetCertificate(request, timeout=_TIMEOUT)).certificate
         return b""

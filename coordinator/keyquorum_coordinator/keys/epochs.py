@@ -9,10 +9,10 @@ from collections.abc import Mapping
 
 from sqlalchemy import select
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.plain import Statements, look_up
+from keyquorum_coordinator.storage.plain import SqlTransaction, look_up
 from keyquorum_core.ceremony.make import EpochCertificate
 
 EPOCH_STATES = ("active", "retired", "destroyed")
@@ -29,7 +29,7 @@ SET certificate = excluded.certificate, certificate_sha256 = excluded.certificat
 """
 
 
-def store_epoch(database: Statements, envelope: bytes, found: EpochCertificate, now: int) -> str:
+def store_epoch(database: SqlTransaction, envelope: bytes, found: EpochCertificate, now: int) -> str:
     """Store the epoch of a confirmed certificate, and retire all but the key's newest one. Returns the epoch's state.
 
     A state never moves backwards, because a custodian can delay a certificate until its epoch is destroyed."""
@@ -41,7 +41,7 @@ def store_epoch(database: Statements, envelope: bytes, found: EpochCertificate, 
     return str(state)
 
 
-def retire_earlier(database: Statements, key_id: str, now: int) -> None:
+def retire_earlier(database: SqlTransaction, key_id: str, now: int) -> None:
     """Only a key's newest epoch is active."""
     ((newest,),) = database.execute(_NEWEST, (key_id,)).fetchall()
     for (ceremony_id,) in database.execute(_RETIRING, (key_id, newest)).fetchall():
@@ -49,7 +49,7 @@ def retire_earlier(database: Statements, key_id: str, now: int) -> None:
     database.execute(_RETIRE, (now, key_id, newest))
 
 
-def is_retired(database: Statements, key_id: str, epoch: int) -> bool:
+def is_retired(database: SqlTransaction, key_id: str, epoch: int) -> bool:
     """Whether the database has this epoch, and it is no longer active."""
     return any(state != "active" for (state,) in database.execute(_STATE, (key_id, epoch)).fetchall())
 
@@ -57,7 +57,7 @@ def is_retired(database: Statements, key_id: str, epoch: int) -> bool:
 class KnownEpochs:
     """Epochs from the coordinator's database and from custodians' descriptions. Don't call this in the event loop."""
 
-    def __init__(self, database: Database, links: Mapping[str, Link]) -> None:
+    def __init__(self, database: Database, links: Mapping[str, CustodianLink]) -> None:
         self._database = database
         self._links = links
 

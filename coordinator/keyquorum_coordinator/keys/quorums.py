@@ -28,7 +28,7 @@ _KEPT_WHOLE = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Certified:
+class CertifiedQuorum:
     """The quorum rule of an epoch. ``digest`` is the SHA-256 of the certificate's payload, in hex."""
 
     quorum: Quorum
@@ -52,10 +52,10 @@ class CertifiedEpochs:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._known: Cache[tuple[str, int], Certified] = Cache(_KEPT)
+        self._known: Cache[tuple[str, int], CertifiedQuorum] = Cache(_KEPT)
         self._handed: Cache[str, Handed] = Cache(_KEPT_WHOLE)
 
-    async def of(self, key_id: str, epoch: int) -> Certified | None:
+    async def of(self, key_id: str, epoch: int) -> CertifiedQuorum | None:
         """The quorum rule of an epoch. None if this coordinator does not have the certificate yet."""
         where = key_id, epoch
         known = self._known.get(where)
@@ -98,9 +98,9 @@ def _shared(quorum: Quorum) -> Quorum:
     return quorum
 
 
-def _read(envelope: bytes) -> Certified:
+def _read(envelope: bytes) -> CertifiedQuorum:
     payload = peek_payload(envelope, CERTIFICATE_TYPE, "epoch certificate", MAX_CERTIFICATE)
     plan = EpochCertificate.parse(payload).plan
-    return Certified(
+    return CertifiedQuorum(
         _shared(plan.quorum), hashlib.sha256(payload).hexdigest(), plan.roster_digest, plan.policy, plan.created_at
     )

@@ -19,7 +19,7 @@ from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.storage.database import Database, KeyRow, RosterRow
 from keyquorum_coordinator.storage.rosters import stored_previous_rules
 from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
-from keyquorum_core.datasets.sealing_key import Endorsement, SealingKey, assemble
+from keyquorum_core.datasets.sealing_key import SealingKey, SealingKeyEndorsement, assemble
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -72,7 +72,7 @@ class SealingKeys:
             try:
                 request = pb.EndorseRequest(key_id=key_id, epoch=epoch)
                 answer = await self._fanout.links[name].stub.Endorse(request, timeout=_SECONDS)
-                room = Endorsement.MAX_ENVELOPE + _KEY_BYTES * len(quorum.indices_of(name))
+                room = SealingKeyEndorsement.MAX_ENVELOPE + _KEY_BYTES * len(quorum.indices_of(name))
                 # One lying custodian could fill the database.
                 fresh[name] = answer if answer.ByteSize() <= room else pb.EndorseResponse()
             except grpc.aio.AioRpcError as error:

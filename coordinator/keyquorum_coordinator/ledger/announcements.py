@@ -13,7 +13,7 @@ from typing import Final
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.outbox import Outbox
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import Alarm, custodian_seat
+from keyquorum_core.leaves.types import AlarmEntry, custodian_decision_point
 from keyquorum_runtime.system.logs import logger
 
 ALARM: Final = "new-operators"
@@ -54,7 +54,9 @@ class Announcements:
         subject = (name, said.roster_digest, said.announced_at)
         if subject in self._entered:
             return
-        leaf = Alarm(alarm=ALARM, seat=custodian_seat(name), evidence_sha256=said.roster_digest, time=self._now())
+        leaf = AlarmEntry(
+            alarm=ALARM, seat=custodian_decision_point(name), evidence_sha256=said.roster_digest, time=self._now()
+        )
         await self._outbox.write(leaf, ALARM, *map(str, subject))
         self._entered.add(subject)
         _log.warning("operators.announced", custodian=name, roster=said.roster_digest, signable_at=said.signable_at)

@@ -18,18 +18,18 @@ from typing import Final, NamedTuple
 from sqlalchemy import delete
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index.tables import PositionRow, TopicRow, ValidChangeRow
-from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.plain import SqlTransaction, within
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.rules import effect_of
-from keyquorum_core.changes.state import Effect, InForce, State
+from keyquorum_core.changes.state import Effect, InForce, LedgerState
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.operators.roster import Roster, peek_roster
@@ -50,13 +50,13 @@ INSERT INTO topics (tag, digest, means, leaf_index, content_sha256, owner, finge
 ON CONFLICT (tag) DO UPDATE SET digest = excluded.digest, means = excluded.means, leaf_index = excluded.leaf_index,
 content_sha256 = excluded.content_sha256
 """
-_Applied = Callable[[Session, State, Effect, bytes], None]
+_Applied = Callable[[Session, LedgerState, Effect, bytes], None]
 
 _log = logger()
 _roster_in = lru_cache(maxsize=1)(peek_roster)
 
 
-class Stated(NamedTuple):
+class NewestChange(NamedTuple):
     """The newest valid change of a topic."""
 
     digest: str
@@ -67,14 +67,14 @@ class Stated(NamedTuple):
 
 class _Found(NamedTuple):
     place: int
-    leaf: Change
+    leaf: ChangeEntry
     content: bytes
 
 
 class TopicTable:
-    """The ledger's :class:`State` inside one transaction."""
+    """The ledger's :class:`LedgerState` inside one transaction."""
 
-    def __init__(self, database: Statements, cluster_id: str = "", time: int = 0) -> None:
+    def __init__(self, database: SqlTransaction, cluster_id: str = "", time: int = 0) -> None:
         self._database = database
         self.cluster_id = cluster_id
         self.time = time
@@ -117,7 +117,7 @@ class Authority:
     :class:`UnavailableError` otherwise. Without it, the part that this coordinator can read counts."""
 
     def __init__(
-        self, database: Database, sequencer: Sequencer, changes: Changes, cluster_id: str, on_change: _Applied
+        self, database: Database, sequencer: Sequencer, changes: ChangeRecorder, cluster_id: str, on_change: _Applied
     ) -> None:
         self._database = database
         self._sequencer = sequencer
@@ -131,11 +131,11 @@ class Authority:
         self._stored = 0
         self._following: asyncio.Task[bool] | None = None
         self._fetch_at = 0.0
-        self._known: Cache[str, Stated | None] = Cache(8192)
+        self._known: Cache[str, NewestChange | None] = Cache(8192)
         self.version = 0
         """Rises whenever an answer may have changed."""
 
-    async def newest(self, topic: Topic, *, sure: bool = False) -> Stated | None:
+    async def newest(self, topic: Topic, *, sure: bool = False) -> NewestChange | None:
         await self.current(sure=sure)
         known = self._known
         tag = topic.tag
@@ -238,7 +238,7 @@ class Authority:
         found: list[_Found] = []
         end = first
         for data in leaves:
-            if (leaf := Change.recognise(data)) is not None:
+            if (leaf := ChangeEntry.recognise(data)) is not None:
                 if len(found) == _CHANGES or (content := await self._content(leaf)) is None:
                     break
                 found.append(_Found(end, leaf, content))
@@ -254,7 +254,7 @@ class Authority:
         self._read = end
         return end > first
 
-    async def _content(self, leaf: Change) -> bytes | None:
+    async def _content(self, leaf: ChangeEntry) -> bytes | None:
         contents = self._changes.contents
         row = await contents.stored(leaf.content_sha256, of_leaf=True)
         # Custodians are connected once the ledger is open.
@@ -295,9 +295,9 @@ class Authority:
         self.version += 1
 
 
-def _stated(tag: str, database: Statements) -> Stated | None:
+def _stated(tag: str, database: SqlTransaction) -> NewestChange | None:
     rows = database.execute(_TOPIC, (tag,)).fetchall()
-    return Stated(*rows[0]) if rows else None
+    return NewestChange(*rows[0]) if rows else None
 
 
 def _position(session: Session) -> tuple[int, str] | None:

@@ -16,21 +16,21 @@ from typing import Final
 
 import grpc.aio
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.contents import Contents, follows
+from keyquorum_coordinator.ledger.contents import ChangeContents, follows
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id, enter_lost_changes
-from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
+from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_rejected_rosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.rosters import older_rosters
-from keyquorum_core.changes.agreement import Outcome, Statements
-from keyquorum_core.changes.rules import leaf_of, name_of
-from keyquorum_core.changes.statement import MAX_ATTACHED, Question, Statement
+from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
+from keyquorum_core.changes.statement import MAX_ATTACHED, LedgerStatement, Question
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, SignedStatement
@@ -49,7 +49,7 @@ _OFFERS_SECONDS: Final = 10.0
 _log = logger()
 
 
-class Changes:
+class ChangeRecorder:
     """``clock`` returns unix seconds."""
 
     def __init__(
@@ -57,7 +57,7 @@ class Changes:
         sequencer: Sequencer,
         witnesses: Witnesses,
         fanout: Fanout,
-        contents: Contents,
+        contents: ChangeContents,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._sequencer = sequencer
@@ -69,27 +69,27 @@ class Changes:
         self._rosters_valid = False
         self._checking_rosters = asyncio.Lock()
 
-    def require_deciding(self) -> None:
+    def require_committing_ledger(self) -> None:
         """Raises :class:`RefusedError` (``ROSTER``) if the ledger has no changes (``legacy.ledger``)."""
 
     async def later_rosters(self, version: int) -> dict[str, bytes]:
-        """See :meth:`Contents.rosters`."""
+        """See :meth:`ChangeContents.rosters`."""
         return await self.contents.rosters(version)
 
     async def append(self, content: bytes, *, stored: bool = False) -> None:
         """Store a change, unless the caller has just ``stored`` it. Append its leaf, unless the ledger has it. Raises
-        as :meth:`Contents.keep` and :meth:`Sequencer.append`."""
-        self.require_deciding()
+        as :meth:`ChangeContents.keep` and :meth:`Sequencer.append`."""
+        self.require_committing_ledger()
         if not stored:
             await self.contents.keep(content)
         now, known = int(self._clock()), stored and len(content) <= _SMALL  # it was read a moment ago
-        leaf = leaf_of(content, now) if known else await asyncio.to_thread(leaf_of, content, now)
+        leaf = ledger_entry_of(content, now) if known else await asyncio.to_thread(ledger_entry_of, content, now)
         await self.contents.save(leaf.content_sha256)
         earlier = 0
         while not await self._append_as(leaf, change_id(leaf.content_sha256, earlier)):
             earlier += 1
 
-    async def _append_as(self, leaf: Change, name: bytes) -> bool:
+    async def _append_as(self, leaf: ChangeEntry, name: bytes) -> bool:
         """Returns whether the ledger now has this leaf under this request id, with any time."""
         try:
             await self._sequencer.append(leaf.to_bytes(), name)
@@ -97,13 +97,13 @@ class Changes:
             if error.reason is not Reason.EXISTS:
                 raise
             found = await self._sequencer.find(name)
-            present = None if found is None else Change.recognise(found[1])
+            present = None if found is None else ChangeEntry.recognise(found[1])
             # Under another topic, a liar could make a change void for good. No one can sign a handover again.
             return present is not None and replace(present, time=leaf.time) == leaf
         return True
 
     async def _append_after_rosters(self, content: bytes, *, stored: bool = False) -> None:
-        self.require_deciding()
+        self.require_committing_ledger()
         await self.rosters_entered.wait()  # before its roster, a change would stay void
         await self.append(content, stored=stored)
 
@@ -112,7 +112,7 @@ class Changes:
         only ``restricts``, also wait until they know that it is decided, if it can be.
 
         Raises :class:`UnavailableError` (``LEDGER_UNWITNESSED``) while the change must wait for the roster."""
-        self.require_deciding()
+        self.require_committing_ledger()
         await self.rosters_entered.wait()
         if not await self.has_roster() and await self._must_follow_roster(content):
             raise UnavailableError(
@@ -125,7 +125,7 @@ class Changes:
 
     async def _must_follow_roster(self, content: bytes) -> bool:
         """Whether this is a new document. Before the roster of its signers, it would be void for good."""
-        leaf = await asyncio.to_thread(leaf_of, content, int(self._clock()))
+        leaf = await asyncio.to_thread(ledger_entry_of, content, int(self._clock()))
         return leaf.kind != ROSTER.kind and await self._sequencer.find(change_id(leaf.content_sha256, 0)) is None
 
     async def enter_and_ask(self, content: bytes, question: Question, *, restricts: bool) -> pb.StateResponse:
@@ -160,7 +160,7 @@ class Changes:
             question = Question(secrets.token_hex(16), changes=(digest,))
             statements = await asyncio.to_thread(self.verified, question, await self.ask(question))
             found = statements.confirmation(digest)
-            if found.outcome in (Outcome.IN_FORCE, Outcome.DECIDED):
+            if found.outcome in (ChangeOutcome.IN_FORCE, ChangeOutcome.DECIDED):
                 return True
             if statements.reached(lambda each: each.size if digest not in each.applied else 0) >= size:
                 return False
@@ -186,11 +186,11 @@ class Changes:
         ``handles`` are the subjects of an outlook.
         With ``quorum_only``, only the fastest quorum is asked, and a slow one is not waited for. ``early`` has the
         statements that are here already."""
-        self.require_deciding()
+        self.require_committing_ledger()
         answer, message = pb.StateResponse(), question_message(question)
         message.handles = handles
 
-        async def ask(link: Link) -> None:
+        async def ask(link: CustodianLink) -> None:
             try:
                 if early and link.id in early:
                     signed = SignedStatement(statement=early[link.id])
@@ -198,7 +198,7 @@ class Changes:
                     signed = await link.ledger_copies.State(message, timeout=_ANSWER_SECONDS)
                 link.heard()
                 # One lying custodian could make every answer too large to send.
-                if len(signed.statement) > 2 * Statement.MAX_BYTES:
+                if len(signed.statement) > 2 * LedgerStatement.MAX_BYTES:
                     answer.problems[link.id] = "its statement is too large"
                     return
                 answer.statements[link.id] = signed.statement
@@ -226,7 +226,7 @@ class Changes:
     async def _is_enough(self, question: Question, answer: pb.StateResponse) -> bool:
         """Whether a quorum agrees, so that a custodian that hangs need not delay the caller."""
 
-        def stated(each: Statement) -> object:
+        def stated(each: LedgerStatement) -> object:
             # A liar could agree on all else, and so hide an undecided change that a slow custodian would confirm.
             held_back = frozenset(each.applied).intersection(each.held_back).difference(each.decided)
             return each.topics, each.applied, each.decided, held_back, tuple(each.keys.items())
@@ -239,13 +239,13 @@ class Changes:
             return False
         return True
 
-    def verified(self, question: Question, answer: pb.StateResponse) -> Statements:
-        return Statements(self._fanout.roster, question, dict(answer.statements), dict(answer.problems))
+    def verified(self, question: Question, answer: pb.StateResponse) -> LedgerStatements:
+        return LedgerStatements(self._fanout.roster, question, dict(answer.statements), dict(answer.problems))
 
     async def take_offers(self, *, decide: bool = False) -> None:
         """Enter the changes that connected custodians offer. With ``decide``, wait as :meth:`enter` does."""
 
-        async def take(link: Link) -> None:
+        async def take(link: CustodianLink) -> None:
             try:
                 answer = await link.ledger_copies.Newest(NewestRequest(offers=True), timeout=_ANSWER_SECONDS)
                 for position, content in enumerate(answer.offers):
@@ -294,11 +294,12 @@ class Changes:
         await self._witnesses.decide()
 
     async def has_roster(self) -> bool:
-        """Whether the roster in use is valid in the ledger. Enters a void one again, as :func:`repeat_void_rosters`.
+        """Whether the roster in use is valid in the ledger. Enters a void one again, as
+        :func:`repeat_rejected_rosters`.
 
         After a change of operators, only custodians may have a copy with the signatures of those who have left."""
         async with self._checking_rosters:
             if not self._rosters_valid:
                 roster, now = self._fanout.roster, int(self._clock())
-                self._rosters_valid = await repeat_void_rosters(self._sequencer, self.contents, roster, now)
+                self._rosters_valid = await repeat_rejected_rosters(self._sequencer, self.contents, roster, now)
         return self._rosters_valid

@@ -16,12 +16,12 @@ import grpc.aio
 from sqlalchemy import and_, func, or_, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.records import Records
+from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
@@ -30,7 +30,7 @@ from keyquorum_core.changes.rules import MAX_CONTENT, name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_previous, peek_roster
 from keyquorum_core.operators.succession import open_successor, require_consent
@@ -61,11 +61,11 @@ INSERT INTO changes (content_sha256, digest, kind, owner, size, stored_at, conte
 _log = logger()
 
 
-class Contents:
+class ChangeContents:
     """``clock`` returns unix seconds."""
 
     def __init__(
-        self, database: Database, fanout: Fanout, clock: Callable[[], float], records: Records | None = None
+        self, database: Database, fanout: Fanout, clock: Callable[[], float], records: RecordWriter | None = None
     ) -> None:
         self._database = database
         self._records = records
@@ -295,7 +295,7 @@ class Contents:
             for task in waiting:
                 task.cancel()
 
-    async def _fetch(self, digest: str, link: Link, *, of_leaf: bool) -> ChangeRow | None:
+    async def _fetch(self, digest: str, link: CustodianLink, *, of_leaf: bool) -> ChangeRow | None:
         request = pb.ReadRequest(content=digest, changes=of_leaf)
         with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):
             answer = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
@@ -308,7 +308,7 @@ class Contents:
         """The contents of the changes among these leaves, up to the first one that is missing or does not fit."""
         found: list[bytes] = []
         size = 0
-        for change in Change.among(leaves):
+        for change in ChangeEntry.among(leaves):
             digest = change.content_sha256
             content = self._recent.get(digest)
             if (
@@ -380,7 +380,7 @@ def any_row(content: bytes, now: int) -> ChangeRow:
 
 def _owner_of(kind: str, content: bytes) -> str:
     if kind == transfers.KIND:
-        found = transfers.Transfer.read(peek_bulletin(content))
+        found = transfers.OwnerTransfer.read(peek_bulletin(content))
         return "" if found.by_operators else found.owner
     if kind == transfers.ACCEPTANCE:
         return transfers.Acceptance.read(peek_bulletin(content)).owner

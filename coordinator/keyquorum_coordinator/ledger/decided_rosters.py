@@ -6,7 +6,7 @@ import asyncio
 import time
 from typing import Final
 
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.changes.statement import MAX_PUBLISHED, Question
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.operators.roster import Roster
@@ -16,10 +16,10 @@ QUESTION: Final = Question("0" * 32, (ROSTER.tag,))
 _PAUSE_SECONDS: Final = 2.0
 
 
-class DecidedRosters:
+class CommittedRosters:
     """Asks only when a reader needs it. Anyone can be a reader, so there is a pause between two questions."""
 
-    def __init__(self, changes: Changes, roster: Roster) -> None:
+    def __init__(self, changes: ChangeRecorder, roster: Roster) -> None:
         self._changes = changes
         self._roster = roster
         self._envelopes: dict[str, bytes] = {}

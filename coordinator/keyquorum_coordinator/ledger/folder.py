@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, check_cluster_id, peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
@@ -17,7 +17,7 @@ from keyquorum_runtime.system.logs import logger
 _EVERY_SECONDS: Final = 1.0
 
 
-async def enter_folder(folder: Path, roster: Roster, changes: Changes) -> None:
+async def enter_folder(folder: Path, roster: Roster, changes: ChangeRecorder) -> None:
     """Enter each ``*.json`` that enough operators signed, when it appears or changes. Runs until it is cancelled."""
     seen: dict[Path, Stamp | None] = {}
     said: dict[Path, str] = {}

@@ -22,7 +22,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
+from keyquorum_coordinator.ledger.decided_rosters import CommittedRosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
@@ -42,7 +42,7 @@ _log = logger()
 
 
 def ledger_app(
-    sequencer: Sequencer, cosignatures: Cosignatures | None = None, rosters: DecidedRosters | None = None
+    sequencer: Sequencer, cosignatures: Cosignatures | None = None, rosters: CommittedRosters | None = None
 ) -> Starlette:
     """The web application with the log's resources."""
 
@@ -130,7 +130,7 @@ class LedgerReader:
     """Serves :func:`ledger_app` in this event loop."""
 
     def __init__(
-        self, sequencer: Sequencer, cosignatures: Cosignatures | None = None, rosters: DecidedRosters | None = None
+        self, sequencer: Sequencer, cosignatures: Cosignatures | None = None, rosters: CommittedRosters | None = None
     ) -> None:
         self._app = ledger_app(sequencer, cosignatures, rosters)
         self._server: EmbeddedServer | None = None

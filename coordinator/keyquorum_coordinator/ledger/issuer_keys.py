@@ -9,7 +9,7 @@ from typing import Final
 import grpc.aio
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.teams import Teams
 from keyquorum_coordinator.storage.collateral_table import CollateralRow, key_set_audience, stored_key_set
@@ -75,7 +75,7 @@ class FetchedKeys:
         return list(filter(None, await asyncio.gather(*(_give(link, envelope) for link in links))))
 
 
-async def _give(link: Link, envelope: bytes) -> str:
+async def _give(link: CustodianLink, envelope: bytes) -> str:
     """Returns a warning, or an empty text."""
     try:
         await CollateralKeeperStub(link.channel).Keep(pb.CollateralBundle(envelope=envelope), timeout=10)

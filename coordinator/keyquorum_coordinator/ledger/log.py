@@ -24,7 +24,7 @@ from keyquorum_coordinator.ledger.stores.checks import (
     used_before,
 )
 from keyquorum_coordinator.ledger.stores.edge import Addition, Edge
-from keyquorum_coordinator.ledger.stores.leaf_store import LeafStore, MovedError
+from keyquorum_coordinator.ledger.stores.leaf_store import EntryStore, MovedError
 from keyquorum_coordinator.ledger.stores.tile_store import TileStore
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
@@ -51,7 +51,7 @@ _KEPT_PROOFS = 256
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class LogPosition:
     """A leaf's place in the log. ``proof`` is the inclusion proof of ``leaf_hash`` at ``index`` under
     ``checkpoint``."""
 
@@ -61,7 +61,7 @@ class Entry:
     proof: tuple[bytes, ...]
 
 
-class Log:
+class TransparencyLog:
     """A log and its stores. One thread may call :meth:`add`, one :meth:`seal`, and any thread may read.
 
     The constructor checks the stores and continues at their latest state. It raises ``NOT_FOUND`` if the checkpoint or
@@ -75,7 +75,7 @@ class Log:
     def __init__(
         self,
         signer: LogSigner,
-        leaves: LeafStore,
+        leaves: EntryStore,
         checkpoints: CheckpointStore,
         tiles: TileStore,
         *,
@@ -279,7 +279,7 @@ class Log:
 
     # -- writing ------------------------------------------------------------------------------------------------------
 
-    def add(self, requests: Sequence[tuple[bytes, bytes]]) -> list[Entry | KeyquorumError]:
+    def add(self, requests: Sequence[tuple[bytes, bytes]]) -> list[LogPosition | KeyquorumError]:
         """Add leaves, given as (request id, leaf), under one new checkpoint. Returns an entry or an error for each.
 
         The checkpoint is durable when this returns. The error is :class:`StateError` (``EXISTS``) if a request id was
@@ -343,14 +343,14 @@ class Log:
 
     def _entries(
         self, requests: Sequence[tuple[bytes, bytes]], numbers: Sequence[int], addition: Addition
-    ) -> list[Entry | KeyquorumError]:
+    ) -> list[LogPosition | KeyquorumError]:
         signed, begin, size = self._latest, addition.start.end, addition.range.end
         nodes = addition.nodes()
         node = reader_of(nodes)
         if 0 < begin < size:
             self._last_added = (*self._last_added[-1:], (begin, size, nodes))
             self._keep((begin, size), consistency_proof(begin, size, node))
-        out: list[Entry | KeyquorumError] = []
+        out: list[LogPosition | KeyquorumError] = []
         for number, (_, leaf) in zip(numbers, requests, strict=True):
             value = merkle.leaf_hash(leaf)
             if number >= begin:
@@ -360,7 +360,7 @@ class Log:
             if known != value:
                 out.append(used_before(number, known, value))
             else:
-                out.append(Entry(number, value, signed, proof))
+                out.append(LogPosition(number, value, signed, proof))
         return out
 
     def add_cosignatures(self, checkpoint: SignedCheckpoint, signatures: Sequence[NoteSignature]) -> SignedCheckpoint:
@@ -454,7 +454,7 @@ class Log:
             self._grow()
             return self._tree.inclusion_proof(index, size)
 
-    def kept_consistency(self, old: int, new: int) -> tuple[bytes, ...] | None:
+    def retained_consistency(self, old: int, new: int) -> tuple[bytes, ...] | None:
         """A consistency proof that is in memory because both checkpoints are recent, or None."""
         kept = () if old in (0, new) else self._steps.get((old, new))
         # Custodians often lack the checkpoint before too, because nothing has waited for its leaves.

@@ -18,8 +18,16 @@ from keyquorum_coordinator.storage.database import Database, OutboxRow
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.leaves.types import Change, JobSubmitted, LedgerLeaf, Result, RosterInUse, Telemetry, parse_leaf
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.leaves.types import (
+    ChangeEntry,
+    JobSubmitted,
+    LedgerEntry,
+    ResultEntry,
+    RosterInUseEntry,
+    TelemetryEntry,
+    parse_ledger_entry,
+)
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_runtime.system.logs import logger
 
 _AT_ONCE = 256
@@ -43,7 +51,7 @@ def release_id(leaf: bytes) -> bytes:
     return b"release:" + hashlib.sha256(leaf).digest()
 
 
-def enter(session: Session, leaf: LedgerLeaf, *subject: str) -> bytes:
+def enter(session: Session, leaf: LedgerEntry, *subject: str) -> bytes:
     """Put a leaf into the outbox, once for its type and subject. Call this inside a transaction. Returns the request
     id."""
     name = request_id(leaf.TYPE, *subject)
@@ -68,19 +76,19 @@ def find_request_ids(database: Database, leaves: Sequence[bytes]) -> list[bytes 
 
 def _derived(data: bytes) -> bytes | None:
     try:
-        leaf = parse_leaf(data)
+        leaf = parse_ledger_entry(data)
     except KeyquorumError:  # written by a later release
         return None
     match leaf:
-        case Leaf():
+        case ReleaseEntry():
             return release_id(data)
-        case JobSubmitted() | Result():
+        case JobSubmitted() | ResultEntry():
             return request_id(leaf.TYPE, leaf.job_id)
-        case Telemetry():
+        case TelemetryEntry():
             return request_id(leaf.TYPE, leaf.job_id, leaf.worker_sha256, str(leaf.sequence))
-        case Change():
+        case ChangeEntry():
             return request_id(leaf.TYPE, leaf.content_sha256)
-        case RosterInUse():
+        case RosterInUseEntry():
             return request_id(leaf.TYPE, leaf.roster_sha256)
     return None
 
@@ -98,7 +106,7 @@ class Outbox:
         """Continue now, because a leaf was added."""
         self._waking.set()
 
-    async def write(self, leaf: LedgerLeaf, *subject: str) -> None:
+    async def write(self, leaf: LedgerEntry, *subject: str) -> None:
         """Put a leaf into the outbox in a transaction of its own. Raises ``STORAGE``."""
         await self._database.write(lambda session: enter(session, leaf, *subject))
         self.wake()

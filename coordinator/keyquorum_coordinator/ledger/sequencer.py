@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from keyquorum_coordinator.ledger.log import Entry, Log
+from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_core.errors import (
     RETRY_AFTER,
     KeyquorumError,
@@ -61,7 +61,7 @@ class _Waiting:
     request_id: bytes
     leaf: bytes
     since: float
-    done: asyncio.Future[Entry] = field(repr=False)
+    done: asyncio.Future[LogPosition] = field(repr=False)
 
 
 class Sequencer:
@@ -74,7 +74,7 @@ class Sequencer:
 
     def __init__(
         self,
-        log: Log,
+        log: TransparencyLog,
         *,
         batch_window: Callable[[], float] = lambda: 0.0,
         on_batch: Callable[[int, float], None] = lambda count, seconds: None,
@@ -177,7 +177,7 @@ class Sequencer:
 
     # -- writing ------------------------------------------------------------------------------------------------------
 
-    async def append(self, leaf: bytes, request_id: bytes) -> Entry:
+    async def append(self, leaf: bytes, request_id: bytes) -> LogPosition:
         """Put ``leaf`` (1 … 65 535 bytes) into the log. The leaf and its checkpoint are durable when this returns.
 
         Repeating a ``request_id`` (1 … 64 bytes) returns the same place under the newest checkpoint. Raises
@@ -210,7 +210,7 @@ class Sequencer:
                 next_step="Try again later",
             )
         self._require_room()
-        done: asyncio.Future[Entry] = asyncio.get_running_loop().create_future()
+        done: asyncio.Future[LogPosition] = asyncio.get_running_loop().create_future()
         self._waiting.append(_Waiting(request_id, leaf, time.perf_counter(), done))
         if self._running is None:
             self._running = asyncio.create_task(self._batches())
@@ -252,18 +252,18 @@ class Sequencer:
             _log.error("ledger.internal_error", count=len(batch), **failure(error))
             entries = [KeyquorumError(Reason.INTERNAL, "the ledger failed because of an internal error")] * len(batch)
         for each, entry in zip(batch, entries, strict=True):
-            if isinstance(entry, Entry):
+            if isinstance(entry, LogPosition):
                 self._recent[entry.index] = each.leaf
                 if len(self._recent) > _RECENT:
                     del self._recent[next(iter(self._recent))]
             if each.done.done():  # the caller has disconnected
                 continue
-            if isinstance(entry, Entry):
+            if isinstance(entry, LogPosition):
                 each.done.set_result(entry)
             else:
                 each.done.set_exception(entry)
         # The outbox repeats leaves that their callers have appended.
-        if new := {each.index for each in entries if isinstance(each, Entry) and each.index >= before}:
+        if new := {each.index for each in entries if isinstance(each, LogPosition) and each.index >= before}:
             self._on_batch(len(new), time.perf_counter() - batch[0].since)
         self._seal_soon()
 
@@ -292,7 +292,7 @@ class Sequencer:
 
     async def consistency(self, old: int, new: int) -> tuple[bytes, ...]:
         """The proof that the first ``new`` leaves extend the first ``old``. Raises as :meth:`inclusion`."""
-        kept = self._ledger.kept_consistency(old, new)
+        kept = self._ledger.retained_consistency(old, new)
         return kept if kept is not None else await self._read_tree(new, self._ledger.consistency, old, new)
 
     async def segment(self, first: int, end: int, size: int) -> Segment:

@@ -11,13 +11,13 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.ledger.log import Log
+from keyquorum_coordinator.ledger.log import TransparencyLog
 from keyquorum_coordinator.ledger.restoring.auditors_copy import AuditorsCopy
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, load_log_key
 from keyquorum_coordinator.ledger.stores.checkpoint_store import CheckpointStore
 from keyquorum_coordinator.ledger.stores.checks import check_root, check_sizes
 from keyquorum_coordinator.ledger.stores.edge import Addition, Edge
-from keyquorum_coordinator.ledger.stores.leaf_store import LeafStore
+from keyquorum_coordinator.ledger.stores.leaf_store import EntryStore
 from keyquorum_coordinator.ledger.stores.tile_store import TileObjects, TileStore
 from keyquorum_coordinator.storage.objects import open_objects
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -71,13 +71,15 @@ def open_log(
     objects: TileObjects | None = None,
     read_only: bool = False,
     unconfirmed: bool = False,
-) -> Log:
-    """Open the log and check it. The options are those of :class:`Log`. Blocking. Raises as :class:`Log`, and as
-    :func:`load_log_key`."""
+) -> TransparencyLog:
+    """Open the log and check it. The options are those of :class:`TransparencyLog`. Blocking. Raises as
+    :class:`TransparencyLog`, and as :func:`load_log_key`."""
     signer = load_log_key(config.path(config.log_key))
     with _stores(config, signer.origin) as (leaves, checkpoints, keep):
         tiles = TileStore(objects or open_objects(config.ledger_tiles_place))
-        log = Log(signer, leaves, checkpoints, tiles, clock=clock, read_only=read_only, unconfirmed=unconfirmed)
+        log = TransparencyLog(
+            signer, leaves, checkpoints, tiles, clock=clock, read_only=read_only, unconfirmed=unconfirmed
+        )
         keep()
     return log
 
@@ -135,13 +137,13 @@ def restore_checkpoint(config: CoordinatorConfig, note: bytes) -> SignedCheckpoi
     return signed
 
 
-def restore_leaves(config: CoordinatorConfig, place: str, request_ids: RequestIds) -> tuple[SignedCheckpoint, int]:
+def restore_entries(config: CoordinatorConfig, place: str, request_ids: RequestIds) -> tuple[SignedCheckpoint, int]:
     """Add the leaves that this log lacks from an auditor's copy, a folder or URL.
 
     Returns the copy's checkpoint, and the number of leaves that were added.
 
     This also works while the coordinator waits for them. If the log's checkpoint is missing, that of the copy replaces
-    it. Raises as :class:`AuditorsCopy` and :meth:`Log.adopt`.
+    it. Raises as :class:`AuditorsCopy` and :meth:`TransparencyLog.adopt`.
     """
     signer = load_log_key(config.path(config.log_key))
     copy = AuditorsCopy(place, signer.keys)
@@ -163,9 +165,9 @@ def restore_leaves(config: CoordinatorConfig, place: str, request_ids: RequestId
 @contextlib.contextmanager
 def _stores(
     config: CoordinatorConfig, origin: str
-) -> Iterator[tuple[LeafStore, CheckpointStore, Callable[[], object]]]:
+) -> Iterator[tuple[EntryStore, CheckpointStore, Callable[[], object]]]:
     """Open both databases. They are closed at the end, unless the third value was called."""
-    leaves = LeafStore(config.ledger_database_url, origin)
+    leaves = EntryStore(config.ledger_database_url, origin)
     checkpoints = CheckpointStore(config.ledger_checkpoint_url, origin)
     with contextlib.ExitStack() as stack:
         stack.callback(leaves.close)

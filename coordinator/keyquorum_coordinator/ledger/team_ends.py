@@ -27,7 +27,7 @@ _UNPROVEN_AT_MOST: Final = 1024
 """Teams in an hour whose lists came only from custodians, and for which no quorum has stated a delegation."""
 
 
-class TeamEnds:
+class DelegationExpiries:
     """Asks the custodians about a team only after a change, and once an hour. ``clock`` returns unix seconds."""
 
     def __init__(self, teams: Teams, database: Database, clock: Callable[[], float]) -> None:

@@ -12,8 +12,8 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.heirs import Heirs, Holder
+from keyquorum_coordinator.ledger.contents import ChangeContents
+from keyquorum_coordinator.ledger.heirs import NameHolder, NameHolders
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.collateral_table import stored_key_set
 from keyquorum_coordinator.storage.database import Database
@@ -74,12 +74,12 @@ class _Stated(Generic[_T]):
 class Teams:
     """Methods raise ``NO_QUORUM``. With ``doubted``, they ask again unless the last answer is very recent."""
 
-    def __init__(self, authority: Authority, database: Database, heirs: Heirs, contents: Contents) -> None:
+    def __init__(self, authority: Authority, database: Database, heirs: NameHolders, contents: ChangeContents) -> None:
         self._authority = authority
         self._database = database
         self._heirs = heirs
         self._contents = contents
-        self._holders: Cache[str, _Stated[Holder]] = Cache(4096)
+        self._holders: Cache[str, _Stated[NameHolder]] = Cache(4096)
         self._lists: Cache[tuple[str, str], tuple[int, Delegations | None]] = Cache(4096)
         self._issuers = "", Issuers({})
 
@@ -106,7 +106,7 @@ class Teams:
             else:
                 return
 
-    async def _holder(self, owner: str, *, doubted: bool) -> Holder:
+    async def _holder(self, owner: str, *, doubted: bool) -> NameHolder:
         stated = self._holders.use(owner)
         if stated is None:
             stated = self._holders[owner] = _Stated(partial(self._heirs.holder_of, owner))

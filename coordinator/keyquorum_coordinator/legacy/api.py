@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from keyquorum_coordinator.api.cluster_status import StatusReporter
-from keyquorum_coordinator.api.outlook import OutlookAsker
+from keyquorum_coordinator.api.outlook import DryRunClient
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.prospects import Circumstances, Prospect
+from keyquorum_runtime.outlook.prospects import Prospect, ReadinessContext
 
 
 class OlderJobRequests(JobRequests):
@@ -24,7 +24,7 @@ class OlderJobRequests(JobRequests):
 
 class OlderStatusReporter(StatusReporter):
     async def _judged(
-        self, asker: OutlookAsker, given: Circumstances, witnesses: list[str], calendar: list[CalendarEntry]
+        self, asker: DryRunClient, given: ReadinessContext, witnesses: list[str], calendar: list[CalendarEntry]
     ) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
         """Custodians state no verdicts, so there are no prospects."""
         return (), calendar

@@ -11,27 +11,27 @@ from collections.abc import Collection, Container, Mapping, Sequence
 from functools import partial
 from typing import ClassVar
 
-from keyquorum_coordinator.ceremonies.destroy import Destroying
-from keyquorum_coordinator.ceremonies.driver import Driver
+from keyquorum_coordinator.ceremonies.destroy import DestroyDriver
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
 from keyquorum_coordinator.ceremonies.learning import Learning
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.make import Making
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.make import MakeDriver
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_core.ceremony.destroy import CONSENT_TYPE, Consent
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedPlan, open_plan
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Roster
 
 
-class OlderMaking(Making):
+class OlderMaking(MakeDriver):
     async def enter_activate(self, certificate: bytes) -> None:
         self._unsaved.clear()
-        await self.enter(Step.ACTIVATE, present=self.settled, certificate=certificate)
+        await self.enter(CeremonyStep.ACTIVATE, present=self.settled, certificate=certificate)
 
-    async def _have_decided(self, certificate: bytes) -> None:
+    async def _have_committed(self, certificate: bytes) -> None:
         pass
 
     def _needs_quorum(self) -> bool:
@@ -41,24 +41,24 @@ class OlderMaking(Making):
         """Custodians of releases 0.1 and 0.2 take no calls ahead."""
 
 
-class _OlderDestroying(Destroying):
+class _OlderDestroying(DestroyDriver):
     def _open_consent(self, envelope: bytes, custodian: str) -> Consent:
         return Consent.parse(self.signed(envelope, CONSENT_TYPE, custodian, "consent"))
 
     async def _erase(self, consents: Mapping[str, bytes]) -> Mapping[str, bytes]:
-        await self.enter(Step.ERASE, present=consents)
+        await self.enter(CeremonyStep.ERASE, present=consents)
         return await self._receipts(consents)
 
     def _abandon_if_forgotten(self, error: KeyquorumError) -> None:
         """A liar could say so, to keep the erasure from a custodian that is away."""
 
 
-class OlderCeremonies(Ceremonies):
-    DRIVERS: ClassVar[Mapping[Kind, type[Driver]]] = {
-        **Ceremonies.DRIVERS,
-        Kind.GENERATE: OlderMaking,
-        Kind.ROTATE: OlderMaking,
-        Kind.DESTROY: _OlderDestroying,
+class OlderCeremonies(CeremonyManager):
+    DRIVERS: ClassVar[Mapping[CeremonyKind, type[CeremonyDriver]]] = {
+        **CeremonyManager.DRIVERS,
+        CeremonyKind.GENERATE: OlderMaking,
+        CeremonyKind.ROTATE: OlderMaking,
+        CeremonyKind.DESTROY: _OlderDestroying,
     }
 
     @staticmethod

@@ -7,14 +7,16 @@ import asyncio
 import grpc.aio
 
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
 
-async def tell_custodians(fanout: Fanout, changes: Changes, request: RevokeGrantRequest) -> pb.RevokeGrantResponse:
+async def tell_custodians(
+    fanout: Fanout, changes: ChangeRecorder, request: RevokeGrantRequest
+) -> pb.RevokeGrantResponse:
     """Pass the revocation of a grant or service to every custodian."""
     if fanout.roster.cluster_id:  # they give receipts only for what is decided in the ledger
         await _tell(fanout, request)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
-from keyquorum_coordinator.ledger.heirs import Heirs, Holder
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
+from keyquorum_coordinator.ledger.decided_rosters import CommittedRosters
+from keyquorum_coordinator.ledger.heirs import NameHolder, NameHolders
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 
 
-class OlderChanges(Changes):
-    def require_deciding(self) -> None:
+class OlderChanges(ChangeRecorder):
+    def require_committing_ledger(self) -> None:
         raise RefusedError(
             Reason.ROSTER,
             "the coordinator's roster sets no minimum cluster version",
@@ -40,15 +40,15 @@ class OlderAuthority(Authority):
         pass
 
 
-class OlderHeirs(Heirs):
+class OlderNameHolders(NameHolders):
     async def is_stranger(self, name: str, fingerprint: str) -> bool:
         """Only the caller's certificate shows who has a name."""
         return False
 
-    async def holder_of(self, name: str) -> Holder:
-        return Holder(None)
+    async def holder_of(self, name: str) -> NameHolder:
+        return NameHolder(None)
 
 
-class UnstatedRosters(DecidedRosters):
+class UnstatedRosters(CommittedRosters):
     async def statement_of(self, custodian: str) -> None:
         return None

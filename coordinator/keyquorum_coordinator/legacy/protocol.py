@@ -14,40 +14,40 @@ from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_coordinator.ledger.decided_rosters import DecidedRosters
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
+from keyquorum_coordinator.ledger.decided_rosters import CommittedRosters
 from keyquorum_coordinator.ledger.folder import enter_folder
-from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_coordinator.ledger.heirs import NameHolders
 from keyquorum_coordinator.legacy.api import OlderJobRequests, OlderStatusReporter
 from keyquorum_coordinator.legacy.ceremonies import NoLostEpochs, OlderCeremonies, OlderTending
-from keyquorum_coordinator.legacy.ledger import OlderAuthority, OlderChanges, OlderHeirs, UnstatedRosters
+from keyquorum_coordinator.legacy.ledger import OlderAuthority, OlderChanges, OlderNameHolders, UnstatedRosters
 from keyquorum_coordinator.legacy.revocation_relay import OlderWithdrawals
 from keyquorum_core.operators.roster import Roster
 
 
-class Protocol(NamedTuple):
+class CoordinatorProtocol(NamedTuple):
     """The parts that differ. The defaults are today's."""
 
-    changes: type[Changes] = Changes
+    changes: type[ChangeRecorder] = ChangeRecorder
     authority: type[Authority] = Authority
-    heirs: type[Heirs] = Heirs
-    decided_rosters: type[DecidedRosters] = DecidedRosters
-    withdrawals: type[Withdrawals] = Withdrawals
-    ceremonies: type[Ceremonies] = Ceremonies
+    heirs: type[NameHolders] = NameHolders
+    decided_rosters: type[CommittedRosters] = CommittedRosters
+    withdrawals: type[RevocationsInForce] = RevocationsInForce
+    ceremonies: type[CeremonyManager] = CeremonyManager
     lost_epochs: type[LostEpochs] = LostEpochs
     tending: type[Tending] = Tending
     job_requests: type[JobRequests] = JobRequests
     status_reporter: type[StatusReporter] = StatusReporter
-    enter_folder: Callable[[Path, Roster, Changes], Awaitable[None]] = enter_folder
+    enter_folder: Callable[[Path, Roster, ChangeRecorder], Awaitable[None]] = enter_folder
 
 
-_OLDER: Final = Protocol(
+_OLDER: Final = CoordinatorProtocol(
     changes=OlderChanges,
     authority=OlderAuthority,
-    heirs=OlderHeirs,
+    heirs=OlderNameHolders,
     decided_rosters=UnstatedRosters,
     withdrawals=OlderWithdrawals,
     ceremonies=OlderCeremonies,
@@ -59,5 +59,5 @@ _OLDER: Final = Protocol(
 )
 
 
-def protocol_of(roster: Roster) -> Protocol:
-    return Protocol() if roster.cluster_id else _OLDER
+def protocol_of(roster: Roster) -> CoordinatorProtocol:
+    return CoordinatorProtocol() if roster.cluster_id else _OLDER

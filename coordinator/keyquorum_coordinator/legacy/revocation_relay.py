@@ -9,14 +9,14 @@ from typing import Final
 import grpc.aio
 
 from keyquorum_coordinator.custodians.bounds import clamp
-from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.custodians.connection import CustodianLink
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.system.logs import logger
 
 _CALL_SECONDS: Final = 5.0
@@ -24,12 +24,14 @@ _CALL_SECONDS: Final = 5.0
 _log = logger()
 
 
-class OlderWithdrawals(Withdrawals):
+class OlderWithdrawals(RevocationsInForce):
     @cached_property
     def _turns(self) -> dict[str, asyncio.Lock]:
         return {name: asyncio.Lock() for name in self._fanout.links}
 
-    async def check_deletion(self, order: bytes, kind: str, subject: str, peer: Peer, owner: PublicIdentity) -> None:
+    async def check_deletion(
+        self, order: bytes, kind: str, subject: str, peer: AuthenticatedPeer, owner: PublicIdentity
+    ) -> None:
         """Clients of release 0.2 sign nothing."""
         await self.check_owner(owner)
 
@@ -46,13 +48,13 @@ class OlderWithdrawals(Withdrawals):
             if link.revocations == (version, digest):
                 self.problems.pop(link.id, None)
 
-    async def _give_once(self, link: Link, version: int, digest: str, envelope: bytes) -> None:
+    async def _give_once(self, link: CustodianLink, version: int, digest: str, envelope: bytes) -> None:
         """An operator's call and the background task take turns, so that the custodian verifies only one copy."""
         async with self._turns[link.id]:
             if link.revocations != (version, digest):
                 await self._give(link, version, envelope)
 
-    async def _give(self, link: Link, version: int, envelope: bytes) -> None:
+    async def _give(self, link: CustodianLink, version: int, envelope: bytes) -> None:
         has = link.revocations[0]
         if has > version:
             self._problem(link, f"the custodian already has version {has}; give that version to the coordinator too")
@@ -69,7 +71,7 @@ class OlderWithdrawals(Withdrawals):
             link.revocations = answer.version, answer.digest[:64]
             _log.info("revocations.sent", custodian=link.id, version=answer.version)
 
-    def _problem(self, link: Link, text: str) -> None:
+    def _problem(self, link: CustodianLink, text: str) -> None:
         if self.problems.get(link.id) != text:
             self.problems[link.id] = text
             _log.warning("revocations.not_accepted", custodian=link.id, why=text)

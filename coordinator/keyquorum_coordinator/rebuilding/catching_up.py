@@ -24,12 +24,12 @@ from keyquorum_coordinator.rebuilding.unrecorded import check_ciphertext, check_
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.index.generations import begin_generation
-from keyquorum_coordinator.storage.index.records import Records
+from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.index.tables import LossRow, PositionRow, RecordRow
-from keyquorum_coordinator.storage.index.things import Kind, Thing
+from keyquorum_coordinator.storage.index.things import DurableKind, Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, UnavailableError
-from keyquorum_runtime.blocks.records import MAX_RECORD, Record, RecordName
+from keyquorum_runtime.blocks.records import MAX_RECORD, RecordName, StoreRecord
 from keyquorum_runtime.outlook.storage import REBUILDING
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
@@ -62,7 +62,7 @@ class CatchingUp:
         self,
         database: Database,
         objects: ObjectStorage,
-        records: Records,
+        records: RecordWriter,
         checks: RecordChecks,
         sequencer: Sequencer,
         authority: Authority,
@@ -86,12 +86,12 @@ class CatchingUp:
         self._retry_after = 0
         """Above 0 while the trouble is expected to end by itself."""
         self._is_store_away = False
-        self._first_leaf: int | None = None
+        self._first_entry: int | None = None
         """Where the database stood in the ledger when it was found. None once the later leaves were compared."""
 
     async def note_position(self) -> None:
         """Call this before the ledger is followed."""
-        self._first_leaf = await self._authority.stored_position()
+        self._first_entry = await self._authority.stored_position()
 
     async def admit(self, method: str) -> None:
         """Wait a moment if an old database would answer this call wrongly. Raises :class:`UnavailableError` if it still
@@ -147,7 +147,7 @@ class CatchingUp:
                 self._is_store_away = error.reason is Reason.STORAGE
                 await asyncio.sleep(_RETRY_SECONDS)
             else:
-                await set_within(self._waking, _LOOK_SECONDS if self._first_leaf is None else _RETRY_SECONDS)
+                await set_within(self._waking, _LOOK_SECONDS if self._first_entry is None else _RETRY_SECONDS)
 
     async def look(self, *, is_news: bool = False) -> None:
         """Give the database and the store what only the other one has. ``is_news`` after a start or a failover."""
@@ -223,7 +223,7 @@ class CatchingUp:
             await check_ciphertext(self._database, self._objects, missing, now)
             await self._records.write_again(missing)
 
-    async def _take(self, names: Sequence[RecordName], kinds: Collection[Kind]) -> None:
+    async def _take(self, names: Sequence[RecordName], kinds: Collection[DurableKind]) -> None:
         unknown = [each for each in names if things.KINDS.get(each.kind) in kinds]
         for first in range(0, len(unknown), _PARALLEL):
             some = unknown[first : first + _PARALLEL]
@@ -241,7 +241,7 @@ class CatchingUp:
     async def _merge(self, name: RecordName, content: bytes) -> None:
         thing = Thing(things.KINDS[name.kind], name.id)
         try:
-            record = await asyncio.to_thread(Record.parse, content)
+            record = await asyncio.to_thread(StoreRecord.parse, content)
             await self._checks.check(thing, record)
             await self._enter(thing, name.number, record)
         except UnavailableError:
@@ -253,7 +253,7 @@ class CatchingUp:
         else:
             self._merged += 1
 
-    async def _enter(self, thing: Thing, number: int, record: Record) -> None:
+    async def _enter(self, thing: Thing, number: int, record: StoreRecord) -> None:
         """Most records need no ledger, so they do not wait for the custodians to confirm a restored one."""
         enter = partial(merge, thing, number, record.tables)
         evidence = Evidence()
@@ -276,18 +276,18 @@ class CatchingUp:
 
     async def _compare_with_ledger(self) -> None:
         """Name what the leaves since the database's position promise, and no record has brought back."""
-        start = self._first_leaf
+        start = self._first_entry
         if start is None or self._sequencer.problem is not None:
             return
         await self._authority.current(sure=True)
         size = self._sequencer.latest.checkpoint.size
         for first in range(start, size, _LEAVES):
-            changes, jobs = losses.among_leaves(await self._sequencer.leaves(first, min(size, first + _LEAVES)))
+            changes, jobs = losses.among_entries(await self._sequencer.leaves(first, min(size, first + _LEAVES)))
             # From the ledger's start, the jobs that an earlier release has deleted would all seem lost.
             find = partial(losses.find_missing, changes, jobs if start else [], int(self._clock()))
             for what in await self._database.write(find) if changes or jobs else ():
                 _log.error("rebuild.lost", what=what)
-        self._first_leaf = None
+        self._first_entry = None
 
 
 def _highest_number(session: Session) -> int:

@@ -37,8 +37,8 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.roster import Roster, peek_roster
-from keyquorum_runtime.blocks.layout import Layout
-from keyquorum_runtime.blocks.records import Record
+from keyquorum_runtime.blocks.layout import BlockLayout
+from keyquorum_runtime.blocks.records import StoreRecord
 
 _GENERATION: Final = re.compile(r"[0-9a-z]{1,32}")
 _Row = dict[str, Any]
@@ -63,7 +63,7 @@ class RecordChecks:
         self._policy = policy
         self.check_sealer = check_sealer
 
-    async def check(self, thing: Thing, record: Record) -> None:
+    async def check(self, thing: Thing, record: StoreRecord) -> None:
         """Raises :class:`UnavailableError` if that cannot be checked now, and any other error for a false record."""
         headers = await asyncio.to_thread(check_signatures, thing, record, self._roster)
         if not record.tables:
@@ -105,7 +105,7 @@ class RecordChecks:
             await asyncio.to_thread(Grant.open, row["envelope"], header)
 
 
-def check_signatures(thing: Thing, record: Record, roster: Roster) -> list[DataSetHeader]:
+def check_signatures(thing: Thing, record: StoreRecord, roster: Roster) -> list[DataSetHeader]:
     """The checks that need neither the ledger nor other records. Returns the record's headers of data sets."""
     # A pilot cluster can have the same name, the same owners and the same bucket.
     if record.cluster_id not in ("", roster.cluster_id) and roster.cluster_id:
@@ -130,7 +130,7 @@ def _open_headers(row: _Row, tables: Tables, cluster: str) -> list[DataSetHeader
     about = header.description
     if about.cluster != cluster:
         raise RefusedError(Reason.ROSTER, "the data set is from another cluster", actual=about.cluster)
-    Layout(header.digest, about.body_size)  # checks the size
+    BlockLayout(header.digest, about.body_size)  # checks the size
     _require(row, digest=header.digest, owner=about.owner, size=about.body_size)
     _require(row, key_id=header.key_id, epoch=header.epoch)
     if row["name"] != header.digest:
@@ -210,7 +210,7 @@ def _check_request(row: _Row, _tables: Tables) -> None:
     _require(row, request_id=asked.id, sender=asked.sender, owner=asked.owner, size=asked.code_size)
 
 
-_CHECKS: Final[dict[things.Kind, Callable[[_Row, Tables], None]]] = {
+_CHECKS: Final[dict[things.DurableKind, Callable[[_Row, Tables], None]]] = {
     things.CHANGE: _check_change,
     things.EPOCH: _check_epoch_row,
     things.GRANT: _check_grant_row,

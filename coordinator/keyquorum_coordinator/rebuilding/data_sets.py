@@ -63,7 +63,7 @@ def merge_data_set(session: Session, thing: Thing, number: int, tables: Tables, 
         merged = newer
 
     if merged and present and number < known and _row(present)["epoch"] < _row(merged)["epoch"]:
-        merged = _with_kept_headers(session, thing, merged)
+        merged = _with_retained_headers(session, thing, merged)
     if merged:
         merged = _with_name(session, merged, max(number, known), ledger)
     if merged != present:
@@ -92,7 +92,7 @@ def _with_needed_header(older: Tables, newer: Tables, ledger: _Ledger) -> Tables
     return low if ledger.may_have_removed(_row(high)) else high
 
 
-def _with_kept_headers(session: Session, thing: Thing, merged: Tables) -> Tables:
+def _with_retained_headers(session: Session, thing: Thing, merged: Tables) -> Tables:
     """The rewrap in another copy of the store did not know the jobs and services that need the present header."""
     kept_headers.keep(session.get_one(DataSetRow, thing.id), _row(merged)["epoch"], UNFINISHED, session)
     session.flush()

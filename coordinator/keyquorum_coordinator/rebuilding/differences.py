@@ -18,7 +18,7 @@ from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_runtime.blocks.records import PER_FOLDER, PREFIX, RecordName, folder_of
 
 
-class Difference(NamedTuple):
+class RecordDifference(NamedTuple):
     """Of one folder, each list in order."""
 
     unknown: list[RecordName]
@@ -29,7 +29,7 @@ class Difference(NamedTuple):
 
 async def differences(
     database: Database, objects: ObjectStorage, position: int, *, with_gaps: bool = False
-) -> AsyncIterator[Difference]:
+) -> AsyncIterator[RecordDifference]:
     """The folders that differ, from the one that has the last record up to this position.
 
     ``with_gaps`` also compares the earlier folders at which the database's numbers jump. A copy of the store that was
@@ -49,7 +49,7 @@ async def differences(
         absent = [name for name, is_settled in before.items() if is_settled and name not in listed]
         missing = await database.read(partial(_newest, absent)) if absent else []
         if unknown or missing:
-            yield Difference(sorted(unknown), sorted(missing))
+            yield RecordDifference(sorted(unknown), sorted(missing))
 
 
 def _folders(position: int, with_earlier: bool, session: Session) -> tuple[int, set[int]]:

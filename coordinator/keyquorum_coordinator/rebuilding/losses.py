@@ -18,7 +18,7 @@ from keyquorum_coordinator.storage.index.things import Thing
 from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended
-from keyquorum_core.leaves.types import Change, Result, ResultOfRanks
+from keyquorum_core.leaves.types import ChangeEntry, ResultEntry, ResultOfRanks
 
 SHOWN_SECONDS: Final = 3 * 86400
 _NAMED: Final = 4
@@ -50,14 +50,14 @@ def summary(now: int, session: Session) -> str:
     return f"{'; '.join(named)}{more}. {_REMEDY}"
 
 
-def among_leaves(leaves: Sequence[bytes]) -> tuple[list[Change], list[str]]:
+def among_entries(leaves: Sequence[bytes]) -> tuple[list[ChangeEntry], list[str]]:
     """The changes that list data sets and services, and the ids of the jobs that have completed."""
-    changes = [each for each in Change.among(leaves) if each.kind in (DataSetValue.KIND, ServiceValue.KIND)]
-    results = [*Result.among(leaves), *ResultOfRanks.among(leaves)]
+    changes = [each for each in ChangeEntry.among(leaves) if each.kind in (DataSetValue.KIND, ServiceValue.KIND)]
+    results = [*ResultEntry.among(leaves), *ResultOfRanks.among(leaves)]
     return changes, [each.job_id for each in results if each.outcome == "completed"]
 
 
-def find_missing(changes: Sequence[Change], job_ids: Sequence[str], now: int, session: Session) -> list[str]:
+def find_missing(changes: Sequence[ChangeEntry], job_ids: Sequence[str], now: int, session: Session) -> list[str]:
     """Note what these leaves name, if neither the database nor the store knows it. Returns these losses."""
     session.execute(delete(LossRow).where(LossRow.noticed_at <= now - SHOWN_SECONDS))
     named = [(Thing(things.JOB, each), f"the result of job {each}") for each in job_ids]
@@ -77,7 +77,7 @@ def _exists(thing: Thing, session: Session) -> bool:
     return session.scalar(select(key).where(key == thing.id)) is not None
 
 
-def _listed(change: Change, now: int, session: Session) -> Iterator[tuple[Thing, str]]:
+def _listed(change: ChangeEntry, now: int, session: Session) -> Iterator[tuple[Thing, str]]:
     """What this change lists, if it is still in force."""
     if session.scalar(select(TopicRow.content_sha256).filter_by(tag=change.topic_sha256)) != change.content_sha256:
         return

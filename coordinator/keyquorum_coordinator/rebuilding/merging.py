@@ -15,7 +15,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs import ended
-from keyquorum_coordinator.jobs.stored.leaves import result_leaf
+from keyquorum_coordinator.jobs.stored.leaves import result_entry
 from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.keys.epochs import EPOCH_STATES, retire_earlier
 from keyquorum_coordinator.ledger.authority import TopicTable
@@ -155,11 +155,11 @@ def _merge_job(session: Session, thing: Thing, tables: Tables) -> bool:
     things.replace_rows(session, thing, tables)
     if row["state"] in FINAL:  # the leaf may have been lost with the outbox
         job = session.get_one(JobRow, thing.id)
-        enter(session, result_leaf(session, job, job.updated_at, load_error(job.error)), thing.id)
+        enter(session, result_entry(session, job, job.updated_at, load_error(job.error)), thing.id)
     return True
 
 
-_PROGRESS: Final[dict[things.Kind, Callable[[_Row], int]]] = {
+_PROGRESS: Final[dict[things.DurableKind, Callable[[_Row], int]]] = {
     things.POLICY: lambda row: row["version"],
     things.EPOCH: lambda row: _age(row["state"]),
     things.GRANT: lambda row: row["revoked"],
@@ -167,7 +167,7 @@ _PROGRESS: Final[dict[things.Kind, Callable[[_Row], int]]] = {
     things.JOB: lambda row: (row["state"] in FINAL) + (row["statement"] is not None),
 }
 """For each kind, a measure of its main row that never falls."""
-_MERGES: Final[dict[things.Kind, Callable[[Session, Thing, Tables], bool]]] = {
+_MERGES: Final[dict[things.DurableKind, Callable[[Session, Thing, Tables], bool]]] = {
     things.CHANGE: _merge_change,
     things.ROSTER: _merge_roster,
     things.POLICY: _merge_policy,

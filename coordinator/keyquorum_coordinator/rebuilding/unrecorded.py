@@ -15,7 +15,7 @@ from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import ArtifactRow, Database, JobRow
 from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.index.tables import LossRow, RecordRow
-from keyquorum_coordinator.storage.index.things import Kind, Thing
+from keyquorum_coordinator.storage.index.things import DurableKind, Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.system.logs import logger
@@ -50,7 +50,7 @@ async def check_lost_ciphertext(database: Database, objects: ObjectStorage, now:
         await check_ciphertext(database, objects, some, now)
 
 
-def _page(kind: Kind, after: str, session: Session) -> list[str]:
+def _page(kind: DurableKind, after: str, session: Session) -> list[str]:
     key = kind.main.c[kind.key]
     # An unusable record can be the only copy of a later state, so it is not replaced.
     unusable = select(LossRow.id).where(LossRow.kind == kind.name, LossRow.id == key, LossRow.number > 0)
@@ -63,7 +63,7 @@ def _page(kind: Kind, after: str, session: Session) -> list[str]:
     return list(session.scalars(query.order_by(key).limit(_AT_ONCE)))
 
 
-def _note_changed(kind: Kind, ids: Sequence[str], session: Session) -> None:
+def _note_changed(kind: DurableKind, ids: Sequence[str], session: Session) -> None:
     for own_id in ids:
         things.changed(session, kind, own_id)
 

@@ -13,7 +13,7 @@ from sqlalchemy import select
 from keyquorum_coordinator.storage.database import Database, RosterRow
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster, peek_roster
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 _UNSIGNED: Final = frozenset(
     f"/keyquorum.v1.{method}" for method in ("Keys/CancelCeremony", "Drills/Run", "Drills/Cancel", "Certificates/Renew")
@@ -21,7 +21,7 @@ _UNSIGNED: Final = frozenset(
 """The calls that change something on the strength of a certificate alone."""
 
 
-async def require_not_removed(database: Database, roster: Roster, peer: Peer, method: str) -> None:
+async def require_not_removed(database: Database, roster: Roster, peer: AuthenticatedPeer, method: str) -> None:
     """Raises :class:`RefusedError` (``UNKNOWN_OPERATOR``) if only earlier rosters name the caller."""
     if peer.role != "operator" or method not in _UNSIGNED or peer.name in roster.operator_identities():
         return

@@ -18,7 +18,7 @@ from keyquorum_coordinator.api.changes import CHANGE_ROLES, ChangesService
 from keyquorum_coordinator.api.channels.service import ACCEPT, CHANNEL_ROLES, CONNECT
 from keyquorum_coordinator.api.data_notices import DataNoticesService
 from keyquorum_coordinator.api.data_store import DataStoreService
-from keyquorum_coordinator.api.delegates import Delegates
+from keyquorum_coordinator.api.delegates import DelegateAccess
 from keyquorum_coordinator.api.reviews import REVIEW_ROLES, ReviewsService
 from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
 from keyquorum_coordinator.api.services import (
@@ -32,11 +32,11 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
-from keyquorum_coordinator.data.stocks import Stocks
+from keyquorum_coordinator.data.stocks import Reserves
 from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
 from keyquorum_coordinator.drills.service import DrillsService
 from keyquorum_coordinator.server.former_operators import require_not_removed
-from keyquorum_coordinator.server.parts import SERVICES, Parts
+from keyquorum_coordinator.server.parts import SERVICES, CoordinatorParts
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
@@ -50,7 +50,7 @@ from keyquorum_protos.v1.reviews_pb2_grpc import add_ReviewsServicer_to_server
 from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
 from keyquorum_protos.v1.tunnels_pb2_grpc import add_TunnelsServicer_to_server
 from keyquorum_runtime.rpc.dispatch import one_queue
-from keyquorum_runtime.rpc.guard import Guard, Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer, RpcGuard
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
 
@@ -60,14 +60,16 @@ _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
 _READING = READING | {CARRY}  # a coordinator with an old ledger needs the custodians to recover
 
 
-def call_limits(parts: Parts) -> CallLimits:
+def call_limits(parts: CoordinatorParts) -> CallLimits:
     # A report that is refused during a mass start would cost its worker the job.
     methods = "Workers/Claim", "Workers/Report", "Jobs/Watch", "Jobs/ReadLog"
     waiting = [CARRY, ACCEPT, CONNECT, *(f"/keyquorum.v1.{method}" for method in methods)]
     return CallLimits(_MAX_CALLS, dict.fromkeys(waiting, _MAX_WAITING), require=partial(_require_newest_ledger, parts))
 
 
-def open_listener(parts: Parts, delegates: Delegates, limits: CallLimits) -> tuple[grpc.aio.Server, int]:
+def open_listener(
+    parts: CoordinatorParts, delegates: DelegateAccess, limits: CallLimits
+) -> tuple[grpc.aio.Server, int]:
     """The server, which is not started, and its port. Raises :class:`UnavailableError` if the address can't be used."""
     tunnels = TunnelsService(parts.fanout, parts.certificates.roots)
 
@@ -92,18 +94,18 @@ def open_listener(parts: Parts, delegates: Delegates, limits: CallLimits) -> tup
     return server, port
 
 
-def _guard(parts: Parts, delegates: Delegates, tunnels: TunnelsService) -> Guard:
-    def admit(peer: Peer) -> None:
+def _guard(parts: CoordinatorParts, delegates: DelegateAccess, tunnels: TunnelsService) -> RpcGuard:
+    def admit(peer: AuthenticatedPeer) -> None:
         tunnels.admit(peer)
         parts.callers.admit(peer)
 
     under_name = Acting(parts.withdrawals.heirs, delegates, parts.catching_up.admit)
 
-    async def acting(peer: Peer, name: str, method: str, *, is_open: bool = False) -> Peer:
+    async def acting(peer: AuthenticatedPeer, name: str, method: str, *, is_open: bool = False) -> AuthenticatedPeer:
         await require_not_removed(parts.database, parts.trust.roster, peer, method)
         return await under_name(peer, name, method, is_open=is_open)
 
-    return Guard(
+    return RpcGuard(
         parts.config.cluster,
         ROLES
         | TUNNEL_ROLES
@@ -122,7 +124,7 @@ def _guard(parts: Parts, delegates: Delegates, tunnels: TunnelsService) -> Guard
     )
 
 
-def _add_services(parts: Parts, server: grpc.aio.Server) -> None:
+def _add_services(parts: CoordinatorParts, server: grpc.aio.Server) -> None:
     cluster = ClusterService(
         parts.job_requests,
         parts.status_reporter,
@@ -148,7 +150,7 @@ def _add_services(parts: Parts, server: grpc.aio.Server) -> None:
     )
     add_ChannelsServicer_to_server(parts.channels, server)
     add_CollateralServicer_to_server(parts.collateral, server)
-    stocks = Stocks(parts.objects)
+    stocks = Reserves(parts.objects)
     rpc.add_KeysServicer_to_server(KeysService(parts.job_requests, stocks), server)
     notices = DataNoticesService(parts.tending.notices, stocks, parts.database, parts.clock)
     add_DataNoticesServicer_to_server(notices, server)
@@ -176,14 +178,14 @@ def _add_services(parts: Parts, server: grpc.aio.Server) -> None:
     certificates_pb2_grpc.add_CertificatesServicer_to_server(certificates, server)
 
 
-def _require_newest_ledger(parts: Parts, method: str) -> None:
+def _require_newest_ledger(parts: CoordinatorParts, method: str) -> None:
     """Raises an error for calls that could write while the ledger is old: the job database may be as old."""
     problem = parts.confirmation.problem
     if problem is not None and parts.confirmation.state in ("standby", "behind", "forked") and method not in _READING:
         raise parts.sequencer.refusal(problem)
 
 
-async def _check_epoch(parts: Parts, header: DataSetHeader) -> None:
+async def _check_epoch(parts: CoordinatorParts, header: DataSetHeader) -> None:
     """Raises ``KEY_STATE`` if the header's epoch is erased, even if the database lacks that, and ``NO_QUORUM``."""
     if await parts.lost_epochs.is_erased(header.key_id, header.epoch):
         raise StateError(Reason.KEY_STATE, f"key {header.key_id} epoch {header.epoch} was destroyed")

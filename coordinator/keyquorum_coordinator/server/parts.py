@@ -14,17 +14,17 @@ from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import Callers
 from keyquorum_coordinator.api.channels.service import ChannelsService
 from keyquorum_coordinator.api.collateral import CollateralService
-from keyquorum_coordinator.api.outlook import OutlookAsker
+from keyquorum_coordinator.api.outlook import DryRunClient
 from keyquorum_coordinator.config import CoordinatorConfig, Trust
 from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.clock import QuorumClock
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.custodians.roster_reports import reported_conflict
 from keyquorum_coordinator.drills import store as drill_store
-from keyquorum_coordinator.drills.engine import Circumstances, Drills
+from keyquorum_coordinator.drills.engine import DrillContext, DrillEngine
 from keyquorum_coordinator.drills.identity import load_drill_key
 from keyquorum_coordinator.drills.service import kind_messages
-from keyquorum_coordinator.health.probe import Probe
+from keyquorum_coordinator.health.probe import StorageProbe
 from keyquorum_coordinator.health.readiness import Readiness
 from keyquorum_coordinator.health.storage import StorageHealth
 from keyquorum_coordinator.health.stored_data import StoredData
@@ -32,7 +32,7 @@ from keyquorum_coordinator.jobs import ended
 from keyquorum_coordinator.jobs.dispatching.quarantine import WorkerQuarantine
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.releasing.denials import Denials
-from keyquorum_coordinator.jobs.releasing.releases import Releases
+from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
 from keyquorum_coordinator.jobs.releasing.subjects import Subjects
 from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
@@ -41,28 +41,28 @@ from keyquorum_coordinator.jobs.telemetry import TelemetryStore
 from keyquorum_coordinator.keys.epochs import KnownEpochs
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_coordinator.ledger.http import LedgerReader
 from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
 from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
-from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
+from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
 from keyquorum_coordinator.ledger.restoring.newest_file import is_from_backup, keep_newest, pending_restore_id
 from keyquorum_coordinator.ledger.restoring.recovery import Recovery
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import check_log_key, open_log
-from keyquorum_coordinator.ledger.team_ends import TeamEnds
+from keyquorum_coordinator.ledger.team_ends import DelegationExpiries
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
 from keyquorum_coordinator.legacy.protocol import protocol_of
-from keyquorum_coordinator.metrics import Metrics
+from keyquorum_coordinator.metrics import CoordinatorMetrics
 from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.server.lock import lock_folder
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.generations import restore_id_in
-from keyquorum_coordinator.storage.index.records import Records
+from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
 from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_runtime.joining.memory import JoiningStore
@@ -75,7 +75,7 @@ SERVICES = tuple(
 _ANSWER_LEAVES = 0.05  # seconds
 
 
-class Parts:
+class CoordinatorParts:
     """Tests can replace ``objects`` and ``clock``; no quorum corrects their clock."""
 
     def __init__(
@@ -89,7 +89,7 @@ class Parts:
         self.config = config
         self.trust = trust
         self.protocol = protocol = protocol_of(trust.roster)
-        self.metrics = Metrics()
+        self.metrics = CoordinatorMetrics()
         self.is_clock_corrected = clock is None
         self.clock = clock = QuorumClock(clock or time.time)
         self.health = health.aio.HealthServicer()
@@ -130,8 +130,8 @@ class Parts:
         self.outbox = Outbox(self.database, self.sequencer)
         self.denials = Denials(self.outbox, clock=clock)
         self.cosignatures = Cosignatures(trust.roster.log_trust(), self.database)
-        self.records = Records(self.database, store, trust.roster.cluster_id)
-        contents = Contents(self.database, self.fanout, clock, self.records)
+        self.records = RecordWriter(self.database, store, trust.roster.cluster_id)
+        contents = ChangeContents(self.database, self.fanout, clock, self.records)
         self.witnesses = Witnesses(
             self.sequencer,
             self.fanout,
@@ -143,7 +143,7 @@ class Parts:
         for link in self.fanout.links.values():  # a new or returning custodian needs the ledger at once
             link.on_stream = self.witnesses.poke
         self.changes = protocol.changes(self.sequencer, self.witnesses, self.fanout, contents, clock)
-        self.confirmation = Confirmation(
+        self.confirmation = NewestLogCheck(
             log,
             self.sequencer,
             self.fanout,
@@ -211,7 +211,7 @@ class Parts:
         )
         self.storage = StorageHealth(self.database, self.artifacts, self.sequencer.check_stores, self._say_health)
         self.stored_data = StoredData(self.database, store, self.authority, self.withdrawals.heirs)
-        self.data_probe = Probe("the stored data", self.stored_data.look)
+        self.data_probe = StorageProbe("the stored data", self.stored_data.look)
         self.issuer_keys = FetchedKeys(self.withdrawals.teams, self.database, self.fanout)
         self.collateral = CollateralService(self.database, self.fanout, self.metrics.registry, clock, self.issuer_keys)
         self.callers = Callers(config, clock)
@@ -230,8 +230,8 @@ class Parts:
         )
         self.certified = CertifiedEpochs(self.database)
         self.sealing_keys = SealingKeys(self.database, self.fanout, self.certified, trust.roster_envelope, clock)
-        self.drills = Drills(
-            Circumstances(
+        self.drills = DrillEngine(
+            DrillContext(
                 name=config.name,
                 keys=drill_key,
                 settings=config.drills,
@@ -263,10 +263,10 @@ class Parts:
             database=self.database,
             policy=policy,
             certificates=self.certificates,
-            teams=TeamEnds(self.withdrawals.teams, self.database, clock),
+            teams=DelegationExpiries(self.withdrawals.teams, self.database, clock),
             clock=clock,
         )
-        self.outlook = OutlookAsker(Subjects(self.database, clock), self.fanout, self.changes)
+        self.outlook = DryRunClient(Subjects(self.database, clock), self.fanout, self.changes)
         self.readiness = Readiness(
             self.status_reporter,
             self.outlook,
@@ -278,7 +278,7 @@ class Parts:
             lambda: self.job_requests.dispatcher.workers.obstacle(self.collateral.lacking),
             clock,
         )
-        self.releases = Releases(
+        self.releases = ReleaseRunner(
             self.fanout,
             self.sequencer,
             self.witnesses,

@@ -18,14 +18,14 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator import __version__
 from keyquorum_coordinator.api.channels.service import listen_for_users
-from keyquorum_coordinator.api.delegates import Delegates, listen
+from keyquorum_coordinator.api.delegates import DelegateAccess, listen
 from keyquorum_coordinator.api.tunnels import CARRY
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
 from keyquorum_coordinator.drills import store as drill_store
 from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
 from keyquorum_coordinator.metrics import SCRAPE_SECONDS
 from keyquorum_coordinator.server.listener import call_limits, open_listener
-from keyquorum_coordinator.server.parts import Parts
+from keyquorum_coordinator.server.parts import CoordinatorParts
 from keyquorum_coordinator.server.upkeep import loops
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage
@@ -38,7 +38,7 @@ T = TypeVar("T")
 _log = logger()
 
 
-class CoordinatorServer(Parts):
+class CoordinatorServer(CoordinatorParts):
     """A coordinator that can listen and serve."""
 
     def __init__(
@@ -62,7 +62,7 @@ class CoordinatorServer(Parts):
     async def start(self) -> None:
         """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
         withdrawals = self.withdrawals
-        delegates = Delegates(withdrawals.teams, self.config, self.trust, withdrawals.check_standing, self.clock)
+        delegates = DelegateAccess(withdrawals.teams, self.config, self.trust, withdrawals.check_standing, self.clock)
         await self.set_health()
         server, port = open_listener(self, delegates, self._limits)
         if self.config.workloads_listen:

@@ -15,10 +15,10 @@ from keyquorum_coordinator.drills.schedule import Schedule
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.announcements import Announcements
 from keyquorum_coordinator.ledger.restoring.succeeding import begin_as_successor
-from keyquorum_coordinator.server.parts import Parts
+from keyquorum_coordinator.server.parts import CoordinatorParts
 from keyquorum_coordinator.storage.objects import stored
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import RosterInUse
+from keyquorum_core.leaves.types import RosterInUseEntry
 from keyquorum_runtime.outlook.findings import state_and_cause
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
@@ -38,7 +38,7 @@ Ts = TypeVarTuple("Ts")
 _log = logger()
 
 
-def loops(parts: Parts) -> list[Coroutine[None, None, None]]:
+def loops(parts: CoordinatorParts) -> list[Coroutine[None, None, None]]:
     """Each runs until it is cancelled."""
     bulletins = parts.config.path(parts.config.bulletins)
 
@@ -77,17 +77,17 @@ def loops(parts: Parts) -> list[Coroutine[None, None, None]]:
     ]
 
 
-async def _open_ledger(parts: Parts) -> None:
+async def _open_ledger(parts: CoordinatorParts) -> None:
     if parts.is_clock_corrected:  # all that dates a leaf, or deletes, waits for the ledger
         await parts.clock.checked()
-    await parts.outbox.write(_roster_leaf(parts), parts.trust.roster.digest)
+    await parts.outbox.write(_roster_entry(parts), parts.trust.roster.digest)
     await begin_as_successor(parts.config, parts.sequencer, parts.fanout, parts.clock)
     await parts.confirmation.run()
 
 
-def _roster_leaf(parts: Parts) -> RosterInUse:
+def _roster_entry(parts: CoordinatorParts) -> RosterInUseEntry:
     roster = parts.trust.roster
-    return RosterInUse(
+    return RosterInUseEntry(
         roster_sha256=roster.digest,
         roster_version=roster.version,
         custodians=len(roster.custodians),
@@ -96,7 +96,7 @@ def _roster_leaf(parts: Parts) -> RosterInUse:
     )
 
 
-async def _resume(parts: Parts) -> None:
+async def _resume(parts: CoordinatorParts) -> None:
     with contextlib.suppress(TimeoutError):
         await parts.fanout.ready()
     await parts.sequencer.writable()
@@ -111,7 +111,7 @@ async def _resume(parts: Parts) -> None:
     await asyncio.gather(keep_running(Schedule(parts.drills, parts.clock).forever), keep_running(parts.tending.forever))
 
 
-async def _sweep(parts: Parts) -> None:
+async def _sweep(parts: CoordinatorParts) -> None:
     while True:
         await asyncio.sleep(_SWEEP_SECONDS)
         await parts.sequencer.writable()
@@ -125,14 +125,14 @@ async def _sweep(parts: Parts) -> None:
             _log.error("job.sweep_failed", reason=str(error.reason), message=error.message)
 
 
-async def _forget_headers(parts: Parts) -> None:
+async def _forget_headers(parts: CoordinatorParts) -> None:
     while True:
         await asyncio.sleep(_HEADERS_SECONDS)
         await parts.sequencer.writable()
         await kept_headers.forget_ended(parts.database, UNFINISHED)
 
 
-async def _sweep_versions(parts: Parts) -> None:
+async def _sweep_versions(parts: CoordinatorParts) -> None:
     """Delete the obsolete versions in a bucket: at the start, every ten minutes, and sooner while some remain."""
     versions = parts.old_versions
     if versions is None:
@@ -153,7 +153,7 @@ async def _sweep_versions(parts: Parts) -> None:
         await asyncio.sleep(max(_VERSIONS_RETRY_SECONDS, (time.monotonic() - started) / _VERSIONS_SHARE))
 
 
-async def _measure(parts: Parts) -> None:
+async def _measure(parts: CoordinatorParts) -> None:
     while True:
         try:
             parts.metrics.survivable(await parts.status_reporter.survivable())
@@ -162,7 +162,7 @@ async def _measure(parts: Parts) -> None:
         await asyncio.sleep(_MEASURE_SECONDS)
 
 
-async def _measure_health(parts: Parts) -> None:
+async def _measure_health(parts: CoordinatorParts) -> None:
     """This loop waits for nothing, so its metrics stay current while the database or the store hangs."""
     while True:
         await asyncio.sleep(_HEALTH_SECONDS)
@@ -170,7 +170,7 @@ async def _measure_health(parts: Parts) -> None:
         parts.metrics.health(state, parts.storage.problems)
 
 
-async def _look_ahead(parts: Parts) -> None:
+async def _look_ahead(parts: CoordinatorParts) -> None:
     """Measure the prospects and the calendar. This also keeps the custodians' verdicts ready for a status."""
     await asyncio.sleep(2 * _MEASURE_SECONDS)  # until custodians are connected, nothing would work
     while True:

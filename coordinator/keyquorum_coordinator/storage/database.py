@@ -42,7 +42,7 @@ from keyquorum_coordinator.storage.engine import (
     watch_server,
     writing,
 )
-from keyquorum_coordinator.storage.plain import Statements, run_plain, run_single
+from keyquorum_coordinator.storage.plain import SqlTransaction, run_plain, run_single
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
@@ -455,11 +455,11 @@ class Database:
         """Run ``work`` on a consistent view. Raises :class:`UnavailableError` (``STORAGE``)."""
         return await self._on(self._readers, self.run_read, work)
 
-    async def read_plain(self, work: Callable[[Statements], T]) -> T:
+    async def read_plain(self, work: Callable[[SqlTransaction], T]) -> T:
         """As :meth:`read`, with plain SQL in place of a session."""
         return await self._on(self._readers, run_plain, self.engine, work)
 
-    async def read_single(self, work: Callable[[Statements], T]) -> T:
+    async def read_single(self, work: Callable[[SqlTransaction], T]) -> T:
         """As :meth:`read_plain`, for ``work`` that makes one query."""
         return await self._on(self._readers, run_single, self.engine, work)
 

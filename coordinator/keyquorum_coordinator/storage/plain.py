@@ -20,16 +20,16 @@ from keyquorum_coordinator.storage.engine import failed, first_statements, is_pa
 T = TypeVar("T")
 
 
-class Result(Protocol):
+class SqlResult(Protocol):
     @property
     def rowcount(self) -> int: ...
     def fetchall(self) -> Sequence[Any]: ...
 
 
-class Statements(Protocol):
+class SqlTransaction(Protocol):
     """An open transaction."""
 
-    def execute(self, statement: str, values: tuple[Any, ...] = ..., /) -> Result: ...
+    def execute(self, statement: str, values: tuple[Any, ...] = ..., /) -> SqlResult: ...
     def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> None: ...
 
 
@@ -38,7 +38,7 @@ class _Connected:
         self._connection = connection
         self._mark = "?" if connection.dialect.name == "sqlite" else "%s"
 
-    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
+    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> SqlResult:
         return self._connection.exec_driver_sql(statement.replace("?", self._mark), values)
 
     def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> None:
@@ -51,9 +51,9 @@ class _Direct:
     def __init__(self, connection: Connection) -> None:
         self._driver: Any = connection.connection.dbapi_connection
 
-    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
+    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> SqlResult:
         try:
-            result: Result = self._driver.execute(statement, values)
+            result: SqlResult = self._driver.execute(statement, values)
         except sqlite3.Error as error:
             raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
         return result
@@ -85,15 +85,15 @@ class _Postgres:
         note_server(self._options, cursor.fetchone()[0])
         self._has_begun = True
 
-    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
+    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> SqlResult:
         statement = statement.replace("?", "%s")
         if self._has_begun:
-            return cast(Result, self._driver.execute(statement, values))
+            return cast(SqlResult, self._driver.execute(statement, values))
         # The statements of one request are one transaction. So the limits apply, and cost no round trip.
         cursor = self._first_request(f"{first_statements(self._options)}; {statement}", values)
         note_server(self._options, cursor.fetchone()[0])
         cursor.nextset()
-        return cast(Result, cursor)
+        return cast(SqlResult, cursor)
 
     def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> None:
         self._driver.cursor().executemany(statement.replace("?", "%s"), rows)
@@ -132,7 +132,7 @@ class _Postgres:
 
 
 @contextlib.contextmanager
-def _postgres(engine: Engine, *, together: bool) -> Iterator[Statements]:
+def _postgres(engine: Engine, *, together: bool) -> Iterator[SqlTransaction]:
     """With ``together``, all statements are one transaction. Raises SQLAlchemy's errors."""
     errors = engine.dialect.loaded_dbapi.Error
     try:
@@ -145,7 +145,7 @@ def _postgres(engine: Engine, *, together: bool) -> Iterator[Statements]:
         raise DBAPIError.instance(None, None, error, errors) from None
 
 
-def within(session: Session) -> Statements:
+def within(session: Session) -> SqlTransaction:
     """The session's transaction. Its statements and the session's rows do not see each other's changes."""
     connection = session.connection()
     return _Direct(connection) if connection.dialect.name == "sqlite" else _Connected(connection)
@@ -157,7 +157,7 @@ def marks(count: int) -> str:
 
 
 @contextlib.contextmanager
-def plain_transaction(engine: Engine) -> Iterator[Statements]:
+def plain_transaction(engine: Engine) -> Iterator[SqlTransaction]:
     """As ``engine.begin()``, and with the same errors. Blocking."""
     if engine.dialect.name != "sqlite":
         with _postgres(engine, together=True) as database:
@@ -179,7 +179,7 @@ def look_up(engine: Engine, query: str, *values: object) -> Sequence[Any]:
     return run_single(engine, lambda database: database.execute(query, values).fetchall())
 
 
-def run_plain(engine: Engine, work: Callable[[Statements], T]) -> T:
+def run_plain(engine: Engine, work: Callable[[SqlTransaction], T]) -> T:
     """Run ``work``, which only reads, on a consistent view. Blocking. Raises as :func:`look_up`."""
     try:
         with plain_transaction(engine) as database:
@@ -188,7 +188,7 @@ def run_plain(engine: Engine, work: Callable[[Statements], T]) -> T:
         raise failed(error) from None
 
 
-def run_single(engine: Engine, work: Callable[[Statements], T]) -> T:
+def run_single(engine: Engine, work: Callable[[SqlTransaction], T]) -> T:
     """As :func:`run_plain`, for ``work`` that makes one query. On PostgreSQL, that takes one round trip, not three."""
     try:
         with single_query(engine) as database:
@@ -197,6 +197,6 @@ def run_single(engine: Engine, work: Callable[[Statements], T]) -> T:
         raise failed(error) from None
 
 
-def single_query(engine: Engine) -> contextlib.AbstractContextManager[Statements]:
+def single_query(engine: Engine) -> contextlib.AbstractContextManager[SqlTransaction]:
     """As :func:`plain_transaction`, for one query. Several would not see the same view."""
     return plain_transaction(engine) if engine.dialect.name == "sqlite" else _postgres(engine, together=False)

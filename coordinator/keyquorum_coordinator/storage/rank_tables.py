@@ -20,7 +20,7 @@ class OfferRow(Base):
     until: Mapped[int] = mapped_column(BigInteger)
 
 
-class SeatRow(Base):
+class RankRow(Base):
     """One rank of a job's latest attempt, with what it has said and the latest release to it."""
 
     __tablename__ = "seats"

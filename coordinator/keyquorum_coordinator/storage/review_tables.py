@@ -17,7 +17,7 @@ class MailboxRow(Base):
     envelope: Mapped[bytes] = mapped_column(LargeBinary)
 
 
-class RequestRow(Base):
+class GrantRequestRow(Base):
     """A request of ``sender`` to ``owner``. ``stored`` of the ``size`` bytes of its code are in the object store."""
 
     __tablename__ = "grant_requests"

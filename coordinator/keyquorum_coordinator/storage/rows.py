@@ -10,7 +10,7 @@ from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session, class_mapper
 
 from keyquorum_coordinator.storage.database import Base
-from keyquorum_coordinator.storage.plain import Statements, marks
+from keyquorum_coordinator.storage.plain import SqlTransaction, marks
 
 R = TypeVar("R", bound=Base)
 
@@ -24,14 +24,14 @@ def by_key(session: Session, table: type[R], *key: object) -> R | None:
     return row
 
 
-def copies(database: Statements, table: type[R], condition: str, *values: object) -> list[R]:
+def copies(database: SqlTransaction, table: type[R], condition: str, *values: object) -> list[R]:
     """The rows for which the SQL text ``condition`` holds. They have only the columns; changes are not stored."""
     names, start = _columns(table)
     rows = database.execute(f"{start} WHERE {condition}", values).fetchall()
     return [cast(R, SimpleNamespace(**dict(zip(names, row, strict=True)))) for row in rows]
 
 
-def add_row(database: Statements, table: type[Base], **columns: object) -> None:
+def add_row(database: SqlTransaction, table: type[Base], **columns: object) -> None:
     """Insert a row at once. The database must already have the rows that it refers to."""
     database.execute(_insertion(table, tuple(columns)), tuple(columns.values()))
 

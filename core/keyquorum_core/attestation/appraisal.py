@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING
 
 from keyquorum_core.attestation.evidence import SERVICE_TOKENS, EvidenceDocument
 from keyquorum_core.attestation.evidence_type import AppraisedItem, Case, NoTpmRecords, TpmRecords, load_type
-from keyquorum_core.attestation.inventory import HardwareId, Inventory, Machine
+from keyquorum_core.attestation.inventory import HardwareId, Inventory, InventoryMachine
 from keyquorum_core.attestation.reference import ReferenceValues
 from keyquorum_core.attestation.roles import ROLES, WORKER, common_roles
 from keyquorum_core.attestation.tpm_counters import QuoteState, proceed
@@ -38,7 +38,7 @@ from keyquorum_core.release.protocol import WINDOW_SECONDS
 from keyquorum_core.times import between, duration, moment
 
 if TYPE_CHECKING:
-    from keyquorum_core.attestation.services import Service
+    from keyquorum_core.attestation.services import AttestationService
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Appraisal:
     signing_key: bytes
     items: tuple[AppraisedItem, ...]
     """One for each type, in the document's order."""
-    machine: Machine
+    machine: InventoryMachine
     """Looked up in the inventory by the attested hardware identities. The worker has no influence on it."""
     evidence_sha256: str
     """Digest of the document, hex."""
@@ -162,7 +162,7 @@ def appraise(
     own_id: str,
     current_nonces: Mapping[int, bytes],
     tpm: TpmRecords | None = None,
-    services: Sequence[Service] = (),
+    services: Sequence[AttestationService] = (),
 ) -> Appraisal:
     """Appraise an evidence document as custodian ``own_id`` at ``now`` (unix seconds).
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from keyquorum_core.attestation.findings import Finding, finding
+from keyquorum_core.attestation.findings import AppraisalFinding, finding
 from keyquorum_core.errors import Reason
 
 _NEEDED = (
@@ -13,7 +13,7 @@ _NEEDED = (
 )
 
 
-def check_boot_pcrs(listed: Collection[int]) -> Finding:
+def check_boot_pcrs(listed: Collection[int]) -> AppraisalFinding:
     """``listed`` are the PCRs that the reference values compare.
 
     Reference values without them still parse, so that the evidence of other types stays accepted."""

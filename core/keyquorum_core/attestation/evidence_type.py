@@ -20,7 +20,7 @@ from keyquorum_core.attestation.evidence import (
 )
 from keyquorum_core.attestation.formats.collateral_files import (
     CollateralFiles,
-    Span,
+    ValidityPeriod,
     reading,
 )
 from keyquorum_core.attestation.inventory import HardwareId, Inventory
@@ -105,7 +105,7 @@ class Endorser:
     """The item's endorsements together with those of the files that it needs, at a time. The newer file is used."""
     complete: Callable[[EvidenceItem], bool]
     """Whether the item has the files without which no custodian accepts it."""
-    spans: Callable[[EvidenceItem], list[Span]]
+    spans: Callable[[EvidenceItem], list[ValidityPeriod]]
     """The dates of the item's endorsements."""
 
     def endorse(self, item: EvidenceItem, files: Mapping[str, bytes], now: int) -> EvidenceItem:
@@ -161,7 +161,7 @@ class EvidenceType(ABC, Generic[Section]):
     def check_collateral(self, section: Section, item: EvidenceItem, collateral: CollateralFiles, now: int) -> None:
         """Look in the custodian's own collateral for a revocation that the host left out of an accepted item.
 
-        Raises :class:`RefusedError` (``REVOKED``, ``TCB``). Use :func:`only_the_vendors_word` for each file.
+        Raises :class:`RefusedError` (``REVOKED``, ``TCB``). Use :func:`only_asserted_by_vendor` for each file.
         """
 
     @abstractmethod
@@ -230,7 +230,7 @@ def pcr_registers(values: Mapping[int, bytes]) -> dict[str, bytes]:
 
 
 @contextmanager
-def only_the_vendors_word() -> Iterator[None]:
+def only_asserted_by_vendor() -> Iterator[None]:
     """Lets only a vendor's revocation refuse. Any other fault of a collateral file is ignored."""
     try:
         yield

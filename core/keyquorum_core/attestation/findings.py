@@ -16,7 +16,7 @@ _Image = TypeVar("_Image")
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class AppraisalFinding:
     """The result of one check. ``refusal`` is the error if the check failed, and ``None`` if it passed."""
 
     field: str
@@ -49,15 +49,15 @@ def finding(
     actual: object,
     next_step: str = "",
     details: Mapping[str, str] | None = None,
-) -> Finding:
+) -> AppraisalFinding:
     """The finding for a check that passed if ``ok``. The other arguments make the error if it failed."""
     refusal = None
     if not ok:
         refusal = RefusedError(reason, message, expected=expected, actual=actual, next_step=next_step, details=details)
-    return Finding(field, str(expected), str(actual), refusal)
+    return AppraisalFinding(field, str(expected), str(actual), refusal)
 
 
-def root_finding(root: str, allowed: Collection[str], field: str = "root") -> Finding:
+def root_finding(root: str, allowed: Collection[str], field: str = "root") -> AppraisalFinding:
     """The finding for the check that the reference values name the root of genuine evidence."""
     return finding(
         root in allowed,
@@ -69,25 +69,25 @@ def root_finding(root: str, allowed: Collection[str], field: str = "root") -> Fi
     )
 
 
-def closest(compared: Iterable[tuple[_Image, list[Finding]]]) -> tuple[_Image, list[Finding]] | None:
+def closest(compared: Iterable[tuple[_Image, list[AppraisalFinding]]]) -> tuple[_Image, list[AppraisalFinding]] | None:
     """The first of the images with the fewest failed findings, and its findings. ``None`` if there is no image."""
     return min(compared, key=lambda pair: sum(not each.ok for each in pair[1]), default=None)
 
 
-def attempt(field: str, expected: str, check: Callable[[], str]) -> Finding:
+def attempt(field: str, expected: str, check: Callable[[], str]) -> AppraisalFinding:
     """The finding for a check that raises if it fails, and otherwise returns the actual value."""
     try:
-        return Finding(field, expected, check())
+        return AppraisalFinding(field, expected, check())
     except KeyquorumError as error:
-        return Finding(field, error.expected or expected, error.actual or error.message, error)
+        return AppraisalFinding(field, error.expected or expected, error.actual or error.message, error)
 
 
-def under(name: str, findings: Iterable[Finding]) -> list[Finding]:
+def under(name: str, findings: Iterable[AppraisalFinding]) -> list[AppraisalFinding]:
     """The findings about one part of the evidence, with the part's name before each field."""
-    return [Finding(f"{name}.{each.field}", each.expected, each.actual, each.refusal) for each in findings]
+    return [AppraisalFinding(f"{name}.{each.field}", each.expected, each.actual, each.refusal) for each in findings]
 
 
-def require(findings: Iterable[Finding]) -> None:
+def require(findings: Iterable[AppraisalFinding]) -> None:
     """Raises the error of the first finding that failed."""
     for each in findings:
         if each.refusal is not None:

@@ -64,7 +64,7 @@ class Inspection:
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class InventoryMachine:
     """One machine. Its ``region`` is compared with the regions that manifests allow."""
 
     name: str
@@ -82,7 +82,7 @@ class Inventory:
     version: int
     digest: str
     """SHA-256 of the bulletin's payload, hex."""
-    machines: Mapping[HardwareId, Machine]
+    machines: Mapping[HardwareId, InventoryMachine]
 
     @classmethod
     def read(cls, bulletin: Bulletin) -> Inventory:
@@ -96,7 +96,7 @@ class Inventory:
         fields = Fields(bulletin.body, _WHAT)
         listed = fields.list("machines", min_items=1, max_items=_MAX_MACHINES)
         fields.done()
-        machines: dict[HardwareId, Machine] = {}
+        machines: dict[HardwareId, InventoryMachine] = {}
         names: set[str] = set()
         for each in listed:
             machine, ids = _machine(each)
@@ -110,13 +110,13 @@ class Inventory:
                 machines[identity] = machine
         return cls(bulletin.version, bulletin.digest, MappingProxyType(machines))
 
-    def machine_of(self, hardware: Iterable[HardwareId]) -> Machine:
+    def machine_of(self, hardware: Iterable[HardwareId]) -> InventoryMachine:
         """The machine to which all of this hardware belongs.
 
         Raises :class:`RefusedError`: ``PROVENANCE`` if some hardware is not listed or belongs to another machine, and
         ``REGION`` if that machine is also in another region.
         """
-        found: dict[HardwareId, Machine] = {}
+        found: dict[HardwareId, InventoryMachine] = {}
         for each in hardware:
             machine = self.machines.get(each)
             if machine is None:
@@ -150,12 +150,12 @@ class Inventory:
         return machine
 
 
-def _machine(value: object) -> tuple[Machine, list[HardwareId]]:
+def _machine(value: object) -> tuple[InventoryMachine, list[HardwareId]]:
     fields = Fields(value, f"{_WHAT}.machines")
     name = fields.text("name", max_length=64)
     if not _NAME.fullmatch(name):
         raise bad(_WHAT, "name", _NAME.pattern, ascii(name))
-    machine = Machine(
+    machine = InventoryMachine(
         name=name,
         region=fields.text("region", max_length=64),
         provider=fields.text("provider", max_length=128),
@@ -183,7 +183,7 @@ def _inspection(fields: Fields) -> Inspection:
     return Inspection(by, int(day.timestamp()))
 
 
-def _check_inspected_before(machine: Machine, issued_at: int) -> None:
+def _check_inspected_before(machine: InventoryMachine, issued_at: int) -> None:
     """A date in the future would make an inspection recent for years. One day is allowed for time zones."""
     if machine.inspection is None or not issued_at:  # a body that is not signed yet has no date
         return

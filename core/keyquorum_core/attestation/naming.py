@@ -28,7 +28,7 @@ def claims_development(document: EvidenceDocument) -> bool:
     return not all(load_type(item.type).names_vendor(item) for item in known)
 
 
-class Claimed:
+class UnverifiedEvidence:
     """The bytes of an evidence document in which identities and measurements can be found. Certificates are decoded
     once, because operators may have revoked thousands of each."""
 

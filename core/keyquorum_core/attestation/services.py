@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from keyquorum_core.attestation.formats.jwt import CURVES, MAX_TOKEN, Key, Token
+from keyquorum_core.attestation.formats.jwt import CURVES, MAX_TOKEN, Key, WebToken
 from keyquorum_core.attestation.formats.reference_members import bad, one_of
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.encoding.strict_json import Fields, loads
@@ -31,7 +31,7 @@ _CLOCK_SKEW = 60
 
 
 @dataclass(frozen=True, slots=True)
-class Service:
+class AttestationService:
     """A service whose token is required for one type of evidence. Dots in a claim's name lead into objects."""
 
     issuer: str
@@ -44,7 +44,7 @@ class Service:
     """Further claims, with the values that they must have."""
 
     @classmethod
-    def parse(cls, value: object) -> Service:
+    def parse(cls, value: object) -> AttestationService:
         """Read one table of the configuration. Raises :class:`MalformedError`."""
         fields = Fields(value, _WHAT)
         given = fields.object("claims").rest() if "claims" in fields else {}
@@ -64,7 +64,9 @@ class Service:
         return service
 
 
-def check_tokens(services: Sequence[Service], shown: bytes, reports: Mapping[str, tuple[str, str]], now: int) -> int:
+def check_tokens(
+    services: Sequence[AttestationService], shown: bytes, reports: Mapping[str, tuple[str, str]], now: int
+) -> int:
     """Check that at least one service is for the worker's evidence, and that each such service vouches for it.
 
     ``shown`` is the JSON list of tokens. ``reports`` has the report data and the measurement (hex) of each accepted
@@ -79,11 +81,13 @@ def check_tokens(services: Sequence[Service], shown: bytes, reports: Mapping[str
             actual=", ".join(reports) or "other types",
         )
     listed = Fields({"tokens": loads(shown, "the list of tokens", max_depth=1)}, "service-tokens")
-    tokens = [Token.parse(each) for each in listed.texts("tokens", max_items=MAX_SERVICES, max_length=MAX_TOKEN)]
+    tokens = [WebToken.parse(each) for each in listed.texts("tokens", max_items=MAX_SERVICES, max_length=MAX_TOKEN)]
     return min(_check(each, tokens, *reports[each.evidence], now) for each in needed)
 
 
-def _check(service: Service, tokens: Sequence[Token], report_data: str, measurement: str, now: int) -> int:
+def _check(
+    service: AttestationService, tokens: Sequence[WebToken], report_data: str, measurement: str, now: int
+) -> int:
     what = f"the token of {service.issuer}"
     own = [each for each in tokens if each.claim("iss") == service.issuer]
     if len(own) != 1:

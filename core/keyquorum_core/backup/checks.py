@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.backup.file import TOKEN, BackedEpoch, BackupReader, BackupStatement, open_statement
-from keyquorum_core.backup.records import Record, split, unpack_leaves, unpack_seeds
+from keyquorum_core.backup.records import BackupBodyRecord, split, unpack_entries, unpack_seeds
 from keyquorum_core.ceremony.certified import open_certificate_of
 from keyquorum_core.ceremony.checks import check_seeds
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.states import State
+from keyquorum_core.ceremony.states import CeremonyState
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.strict_json import canonical, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
@@ -30,11 +30,11 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, open_roster, peek_roster
 
 _MAX_SUBJECTS: Final = 64 << 10
-_STATES: Final = frozenset(map(str, State))
+_STATES: Final = frozenset(map(str, CeremonyState))
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class CheckedBackup:
     """A backup that passed all checks. ``roster`` is the one it was made under. ``without_seeds`` has the epochs, as
     (key, number), whose seeds are in a token and not in the backup. ``operators_checked`` says whether the signatures
     of the operators on the roster were verified."""
@@ -57,12 +57,12 @@ class BackupCheck:
         self._under: dict[str, str] = {}
         self._sizes: dict[str, int] = {}
         self._files: set[str] = set()
-        self._open: tuple[Record, EpochCertificate] | None = None
+        self._open: tuple[BackupBodyRecord, EpochCertificate] | None = None
         self._seeds: dict[int, bytes] = {}
         self._changes = 0
         self._awaited_content = ""
 
-    def take(self, record: Record) -> None:
+    def take(self, record: BackupBodyRecord) -> None:
         """Checks the next record. Raises the error of the check that failed."""
         if record.kind != "seeds":
             self._close_epoch()
@@ -118,7 +118,7 @@ class BackupCheck:
 
     def finish(
         self, reader: BackupReader, operators: Mapping[str, PublicIdentity] | None = None, threshold: int = 1
-    ) -> Checked:
+    ) -> CheckedBackup:
         """Checks the statement, its signature, and that nothing is missing. Call it after the last record.
 
         At least ``threshold`` of ``operators`` must have signed the roster. Raises ``ROSTER``, ``SIGNATURE…``,
@@ -149,18 +149,18 @@ class BackupCheck:
         if operators is not None:
             self._check_operators(roster, statement, operators, threshold)
         elsewhere = tuple((each.key_id, each.epoch) for each in statement.epochs if each.held == TOKEN)
-        return Checked(statement, roster, elsewhere, operators is not None)
+        return CheckedBackup(statement, roster, elsewhere, operators is not None)
 
     # -- inside ----------------------------------------------------------------------------------------------------
 
-    def _roster(self, record: Record) -> None:
+    def _roster(self, record: BackupBodyRecord) -> None:
         _same("digest of a roster", record.text("digest"), hashlib.sha256(record.data).hexdigest())
         roster = Roster.parse(record.data)
         _same("version of a roster", record.number("version"), roster.version)
         _same("cluster of a roster", self._cluster, roster.cluster)
         self._rosters[roster.digest] = roster
 
-    def _checkpoint(self, record: Record) -> None:
+    def _checkpoint(self, record: BackupBodyRecord) -> None:
         log = record.text("log")
         keys = next((each.log_key for each in self._rosters.values() if log and log_name(each.log_key) == log), None)
         if keys is None or log in self._sizes:
@@ -172,7 +172,7 @@ class BackupCheck:
         _same("root of a checkpoint", record.text("root"), checkpoint.root.hex())
         self._sizes[log] = checkpoint.size
 
-    def _change(self, record: Record) -> None:
+    def _change(self, record: BackupBodyRecord) -> None:
         self._require_content()
         _same("position of a change", self._changes, record.number("position"))
         self._changes += 1
@@ -182,13 +182,13 @@ class BackupCheck:
         if self._awaited_content:
             raise MalformedError(Reason.MALFORMED, "the backup has a change without its content")
 
-    def _leaves(self, record: Record) -> None:
+    def _leaves(self, record: BackupBodyRecord) -> None:
         """A coordinator verifies the leaves themselves, with those that it has."""
-        end = record.number("first") + len(unpack_leaves(record.data))
+        end = record.number("first") + len(unpack_entries(record.data))
         if end > self._sizes.get(record.text("log"), 0):
             raise MalformedError(Reason.MALFORMED, "the backup has entries that its checkpoint lacks")
 
-    def _epoch(self, record: Record) -> None:
+    def _epoch(self, record: BackupBodyRecord) -> None:
         where = f"key {record.text('key_id')} epoch {record.number('epoch')}"
         try:
             certificate = open_certificate_of(record.data, self._known_roster)
@@ -211,7 +211,7 @@ class BackupCheck:
             raise RefusedError(Reason.ROSTER, "the certificate's roster is not in the backup", expected=digest)
         return roster
 
-    def _ceremony(self, record: Record) -> None:
+    def _ceremony(self, record: BackupBodyRecord) -> None:
         plan = CeremonyPlan.parse(record.data)
         for what, expected, actual in (
             ("id", record.text("ceremony_id"), plan.ceremony_id),
@@ -229,7 +229,7 @@ class BackupCheck:
                 actual=ascii(f"{record.text('state')}, cancelled from {came_from}"[:120]),
             )
 
-    def _take_seeds(self, record: Record) -> None:
+    def _take_seeds(self, record: BackupBodyRecord) -> None:
         if self._open is None or any(
             record.members[name] != self._open[0].members[name] for name in ("key_id", "epoch")
         ):

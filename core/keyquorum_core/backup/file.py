@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Final
 
-from keyquorum_core.backup.records import Record, read_records, write_record
+from keyquorum_core.backup.records import BackupBodyRecord, read_records, write_record
 from keyquorum_core.crypto.hpke import RecipientKey, check_public, seal
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, Unverified, sign
 from keyquorum_core.encoding import jcs
@@ -30,9 +30,9 @@ from keyquorum_core.encoding.members import (
     Cluster,
     Count,
     CustodianId,
+    FieldKind,
     JsonRecord,
     KeyId,
-    Kind,
     Sha256,
     Time,
     check_members,
@@ -46,7 +46,7 @@ from keyquorum_core.encoding.members import (
     write_members,
 )
 from keyquorum_core.encoding.names import MAX_EPOCHS, SHA256_HEX
-from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
+from keyquorum_core.encoding.streams import ByteSink, ByteSource, fill, write_all
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
@@ -81,7 +81,7 @@ def _read_recipients(members: Fields, name: str) -> tuple[tuple[str, bytes], ...
 
 
 _FINGERPRINTS: Final = texts(text(SHA256_HEX), MAX_RECIPIENTS, 1)
-_RECIPIENTS: Final = Kind(
+_RECIPIENTS: Final = FieldKind(
     f"1…{MAX_RECIPIENTS} fingerprints with sealed keys, sorted, each once",
     lambda value: _FINGERPRINTS.fits(tuple(name for name, _ in value)),
     _read_recipients,
@@ -235,7 +235,7 @@ class BackupWriter:
 
     def __init__(
         self,
-        sink: Sink,
+        sink: ByteSink,
         recipients: Sequence[bytes],
         *,
         cluster: str,
@@ -251,7 +251,7 @@ class BackupWriter:
         self._frames = _FrameSink(sink)
         self._body = EncryptingWriter(key, self._frames, self.opening.associated_data(), rng=rng)
 
-    def add(self, record: Record) -> None:
+    def add(self, record: BackupBodyRecord) -> None:
         """Writes the next record. Records must be in the order of :mod:`keyquorum_core.backup.records`."""
         write_record(self._body, record)
 
@@ -274,7 +274,7 @@ class BackupReader:
     the body was changed, and ``DIGEST`` if opening, body and statement do not belong together.
     """
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: ByteSource) -> None:
         self._source = source
         if _exactly(source, len(MAGIC), "the backup's first line") != MAGIC:
             raise MalformedError(Reason.MALFORMED, "this is not a custodian's backup", expected=MAGIC.decode().strip())
@@ -285,7 +285,7 @@ class BackupReader:
         self._envelope = b""
         self._statement: BackupStatement | None = None
 
-    def records(self, recipient: RecipientKey) -> Iterator[Record]:
+    def records(self, recipient: RecipientKey) -> Iterator[BackupBodyRecord]:
         """The records of the body. At its end, everything except the signature has been checked."""
         key = self.opening.open_key(recipient)
         with DecryptingReader(key, self._frames, self.opening.associated_data()) as body:
@@ -339,7 +339,7 @@ class BackupReader:
 
 
 class _FrameSink:
-    def __init__(self, sink: Sink) -> None:
+    def __init__(self, sink: ByteSink) -> None:
         self._sink = sink
         self.digest = hashlib.sha256()
         self.size = 0
@@ -354,7 +354,7 @@ class _FrameSink:
 
 
 class _FrameSource:
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: ByteSource) -> None:
         self._source = source
         self._left = 0
         self._ended = False
@@ -382,14 +382,14 @@ def _block(data: bytes) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
-def _read_block(source: Source, what: str, limit: int) -> bytes:
+def _read_block(source: ByteSource, what: str, limit: int) -> bytes:
     size = int.from_bytes(_exactly(source, 4, what), "big")
     if not 1 <= size <= limit:
         raise MalformedError(Reason.TOO_LARGE, f"{what} has a bad length", expected=f"1…{limit} bytes", actual=size)
     return _exactly(source, size, what)
 
 
-def _exactly(source: Source, size: int, what: str) -> bytes:
+def _exactly(source: ByteSource, size: int, what: str) -> bytes:
     out = bytearray()
     while len(out) < size:  # in pieces, so that a false length does not use up memory
         piece = memoryview(bytearray(min(_FRAME, size - len(out))))

@@ -15,7 +15,7 @@ from typing import Final
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
+from keyquorum_core.encoding.streams import ByteSink, ByteSource, fill, write_all
 from keyquorum_core.encoding.strict_json import canonical
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -124,7 +124,7 @@ _SEED: Final = 32
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class BackupBodyRecord:
     """A record of a backup. Raises :class:`MalformedError` if the members are not those of its kind."""
 
     kind: str
@@ -160,7 +160,7 @@ class Record:
         return int(self.members[name])
 
 
-def write_record(sink: Sink, record: Record) -> None:
+def write_record(sink: ByteSink, record: BackupBodyRecord) -> None:
     """Writes the record to ``sink``."""
     members = jcs.dumps({**record.members, "record": record.kind})
     head = len(members).to_bytes(4, "big") + members + len(record.data).to_bytes(4, "big")
@@ -168,7 +168,7 @@ def write_record(sink: Sink, record: Record) -> None:
     write_all(sink, memoryview(record.data))
 
 
-def read_records(source: Source) -> Iterator[Record]:
+def read_records(source: ByteSource) -> Iterator[BackupBodyRecord]:
     """Reads the records up to the end of ``source``. Raises :class:`MalformedError` if they are invalid or out of
     order."""
     last = 0
@@ -183,7 +183,7 @@ def read_records(source: Source) -> Iterator[Record]:
         fields = canonical(head, "backup record", _MAX_MEMBERS)
         kind = fields.text("record", max_length=32)
         size = int.from_bytes(_take(source, 4, 4), "big")
-        record = Record(kind, fields.rest(), _take(source, size, _MAX_DATA))  # type: ignore[arg-type]  # it checks them
+        record = BackupBodyRecord(kind, fields.rest(), _take(source, size, _MAX_DATA))  # type: ignore[arg-type]  # it checks them
         order = _ORDER[_FOLLOWS.get(kind, kind)]
         if order < last:
             raise MalformedError(Reason.MALFORMED, f"a backup's records are out of order: {kind}")
@@ -191,7 +191,7 @@ def read_records(source: Source) -> Iterator[Record]:
         yield record
 
 
-def _take(source: Source, size: int, limit: int) -> bytes:
+def _take(source: ByteSource, size: int, limit: int) -> bytes:
     if size > limit:
         raise MalformedError(
             Reason.TOO_LARGE, "a record of the backup is too large", expected=f"at most {limit} bytes", actual=size
@@ -223,13 +223,13 @@ def split(data: bytes) -> tuple[bytes, bytes]:
     return data[4 : 4 + size], data[4 + size :]
 
 
-def pack_leaves(leaves: Iterable[bytes]) -> bytes:
+def pack_entries(leaves: Iterable[bytes]) -> bytes:
     """u32be(length) ‖ leaf, for each leaf."""
     return b"".join(join(leaf, b"") for leaf in leaves)
 
 
-def unpack_leaves(data: bytes) -> list[bytes]:
-    """Inverse of :func:`pack_leaves`. Raises :class:`MalformedError`."""
+def unpack_entries(data: bytes) -> list[bytes]:
+    """Inverse of :func:`pack_entries`. Raises :class:`MalformedError`."""
     leaves = []
     end = 0
     while end < len(data):

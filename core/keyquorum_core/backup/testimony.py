@@ -16,7 +16,7 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import (
     Bool,
     CustodianId,
-    Kind,
+    FieldKind,
     Sha256,
     Time,
     check_members,
@@ -108,19 +108,19 @@ def _are_epochs(pairs: Iterable[tuple[str, int]]) -> bool:
     return all(KEY_ID.fullmatch(key_id) and 1 <= epoch <= MAX_INTEGER for key_id, epoch in pairs)
 
 
-_EPOCHS: Final = Kind(
+_EPOCHS: Final = FieldKind(
     "epochs by key id and number, from 1",
     _are_epochs,
     _read_epochs,
     lambda epochs: [{"key_id": key, "epoch": n, **write_members(each)} for (key, n), each in sorted(epochs.items())],
 )
-_DOCUMENTS: Final = Kind(
+_DOCUMENTS: Final = FieldKind(
     "a version from 1 and a digest for each kind of document",
     lambda value: all(1 <= n <= MAX_INTEGER and _DIGEST_OR_NONE.fits(digest) for n, digest in value.values()),
     _read_documents,
     lambda value: {kind: {"digest": digest, "version": version} for kind, (version, digest) in value.items()},
 )
-_SIGNED: Final = Kind(
+_SIGNED: Final = FieldKind(
     "an epoch number from 1 for each key id",
     lambda signed: _are_epochs(signed.items()),
     _read_signed,
@@ -129,7 +129,7 @@ _SIGNED: Final = Kind(
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class CustodianKnowledge:
     """Everything that one custodian knows. ``epochs`` are by (key, number) and include destroyed ones. ``documents``
     has version and digest of the last accepted document of each kind that the operators sign. ``log`` is the hex
     SHA-256 of the encoded keys of the ledger that it follows, or empty. ``ledger_size`` and ``ledger_root`` (hex) are
@@ -157,7 +157,7 @@ class Known:
 
 
 @dataclass(frozen=True, slots=True)
-class Testimony:
+class RecoveryStatement:
     """The testimony of ``custodian`` to ``subject``, at ``time`` (unix seconds by its clock), in answer to ``nonce``
     (hex). ``restored`` means that ``custodian`` was itself restored, and does not have enough testimonies yet."""
 
@@ -166,7 +166,7 @@ class Testimony:
     nonce: Sha256
     time: Time
     restored: Bool
-    known: Annotated[Known, inline(Known)] = field(repr=False)
+    known: Annotated[CustodianKnowledge, inline(CustodianKnowledge)] = field(repr=False)
 
     def __post_init__(self) -> None:
         check_members(self, "testimony")
@@ -181,9 +181,9 @@ class Testimony:
         return jcs.dumps(write_members(self))
 
     @staticmethod
-    def parse(data: bytes, payload_type: str = TESTIMONY_TYPE) -> Testimony:
+    def parse(data: bytes, payload_type: str = TESTIMONY_TYPE) -> RecoveryStatement:
         """Strict inverse of :meth:`payload`. Raises :class:`MalformedError`."""
-        testimony = read_members(Testimony, canonical(data, "testimony", MAX_TESTIMONY))
+        testimony = read_members(RecoveryStatement, canonical(data, "testimony", MAX_TESTIMONY))
         if (testimony.known.signed is not None) != (payload_type == TESTIMONY_TYPE_2):
             raise MalformedError(
                 Reason.MALFORMED,
@@ -194,6 +194,6 @@ class Testimony:
         return testimony
 
 
-def sign_testimony(testimony: Testimony, identity: Identity) -> bytes:
+def sign_testimony(testimony: RecoveryStatement, identity: Identity) -> bytes:
     """A DSSE envelope by the custodian that testifies."""
     return sign(identity, testimony.payload_type, testimony.payload())

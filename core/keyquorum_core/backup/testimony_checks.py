@@ -17,12 +17,12 @@ from keyquorum_core.backup.testimony import (
     TESTIMONY_SKEW,
     TESTIMONY_TYPE,
     TESTIMONY_TYPE_2,
-    Known,
-    Testimony,
+    CustodianKnowledge,
+    RecoveryStatement,
 )
 from keyquorum_core.ceremony.plan import MAX_SKIPPED
 from keyquorum_core.crypto.signing import Unverified, peek_type
-from keyquorum_core.deciding import meets_deciding_sets
+from keyquorum_core.deciding import meets_commit_quorums
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
@@ -79,7 +79,7 @@ def judge(
     nonce: bytes,
     now: int,
     roster: Roster,
-    known: Known,
+    known: CustodianKnowledge,
     without: Collection[str] | None = None,
     doubted: Collection[str] = (),
     restored_too: Collection[str] = (),
@@ -106,7 +106,7 @@ def judge(
     if not quorum.is_qualified(objections.keys()):
         for name in sorted(objections.keys() & set(doubted)):
             missing[name] = f"objects, but no proof has arrived: {objections.pop(name).message}"
-    if meets_deciding_sets(quorum, given.keys() - missing.keys()):
+    if meets_commit_quorums(quorum, given.keys() - missing.keys()):
         missing = {}
     elif without is None or not missing.keys() <= set(without):
         raise UnprovenError(missing)
@@ -115,17 +115,17 @@ def judge(
     return _epochs(given, tuple(sorted(missing)), known, numbers)
 
 
-def ends_of_epochs(testimonies: Sequence[Testimony], known: Known) -> Proof:
+def expiries_of_epochs(testimonies: Sequence[RecoveryStatement], known: CustodianKnowledge) -> Proof:
     """Only the retirements and destructions in these verified testimonies."""
     return _epochs({each.custodian: each for each in testimonies}, (), known, {})
 
 
-def open_testimony(envelope: bytes, subject: str, nonce: bytes, roster: Roster) -> Testimony:
+def open_testimony(envelope: bytes, subject: str, nonce: bytes, roster: Roster) -> RecoveryStatement:
     """Verifies that a custodian of the roster answers this question. Raises the errors of :func:`judge`."""
     second = peek_type(envelope, "testimony", _MAX_ENVELOPE) == TESTIMONY_TYPE_2
     payload_type = TESTIMONY_TYPE_2 if second else TESTIMONY_TYPE
     unverified = Unverified(envelope, payload_type, "testimony", _MAX_ENVELOPE)
-    testimony = Testimony.parse(unverified.payload, payload_type)
+    testimony = RecoveryStatement.parse(unverified.payload, payload_type)
     name = testimony.custodian
     unverified.open(roster.custodian(name).identity, f"the recovery statement of {name}")
     for what, expected, actual in (
@@ -137,8 +137,10 @@ def open_testimony(envelope: bytes, subject: str, nonce: bytes, roster: Roster) 
     return testimony
 
 
-def _open(envelopes: Sequence[bytes], subject: str, nonce: bytes, now: int, roster: Roster) -> dict[str, Testimony]:
-    given: dict[str, Testimony] = {}
+def _open(
+    envelopes: Sequence[bytes], subject: str, nonce: bytes, now: int, roster: Roster
+) -> dict[str, RecoveryStatement]:
+    given: dict[str, RecoveryStatement] = {}
     for envelope in envelopes:
         testimony = open_testimony(envelope, subject, nonce, roster)
         name = testimony.custodian
@@ -157,7 +159,7 @@ def _open(envelopes: Sequence[bytes], subject: str, nonce: bytes, now: int, rost
 
 
 def _missing(
-    given: Mapping[str, Testimony], subject: str, roster: Roster, restored_too: Collection[str]
+    given: Mapping[str, RecoveryStatement], subject: str, roster: Roster, restored_too: Collection[str]
 ) -> dict[str, str]:
     """The other custodians whose testimony is missing or does not count, with the reason. What they know is still
     used."""
@@ -182,7 +184,7 @@ def _missing(
     return missing
 
 
-def _objections(given: Mapping[str, Testimony], mine: Known) -> dict[str, KeyquorumError]:
+def _objections(given: Mapping[str, RecoveryStatement], mine: CustodianKnowledge) -> dict[str, KeyquorumError]:
     """For each author that knows something newer or different, the first such thing."""
     found = {}
     for name, each in given.items():
@@ -195,7 +197,7 @@ def _objections(given: Mapping[str, Testimony], mine: Known) -> dict[str, Keyquo
     return found
 
 
-def _check_roster(name: str, theirs: Known, mine: Known) -> None:
+def _check_roster(name: str, theirs: CustodianKnowledge, mine: CustodianKnowledge) -> None:
     if theirs.roster_version < mine.roster_version:
         return  # its testimony does not count, but what it knows is still used
     if (theirs.roster_version, theirs.roster_digest) != (mine.roster_version, mine.roster_digest):
@@ -208,7 +210,7 @@ def _check_roster(name: str, theirs: Known, mine: Known) -> None:
         )
 
 
-def _check_ledger(name: str, theirs: Known, mine: Known) -> None:
+def _check_ledger(name: str, theirs: CustodianKnowledge, mine: CustodianKnowledge) -> None:
     if theirs.log != mine.log:
         if theirs.roster_version < mine.roster_version:
             return  # this is the log of the previous roster
@@ -227,7 +229,7 @@ def _check_ledger(name: str, theirs: Known, mine: Known) -> None:
         )
 
 
-def _check_documents(name: str, theirs: Known, mine: Known) -> None:
+def _check_documents(name: str, theirs: CustodianKnowledge, mine: CustodianKnowledge) -> None:
     for kind, (version, digest) in sorted(theirs.documents.items()):
         if kind in OPTIONAL_KINDS and kind not in mine.documents:
             continue
@@ -245,7 +247,7 @@ def _check_documents(name: str, theirs: Known, mine: Known) -> None:
             raise _refused(f"{name} accepted a different {kind} with version {version}", own[1], digest)
 
 
-def _check_certificates(name: str, theirs: Known, mine: Known) -> None:
+def _check_certificates(name: str, theirs: CustodianKnowledge, mine: CustodianKnowledge) -> None:
     for (key_id, number), epoch in theirs.epochs.items():
         own = mine.epochs.get((key_id, number), epoch).certificate
         if own != epoch.certificate:
@@ -254,13 +256,13 @@ def _check_certificates(name: str, theirs: Known, mine: Known) -> None:
             )
 
 
-def _highest(known: Known) -> dict[str, int]:
+def _highest(known: CustodianKnowledge) -> dict[str, int]:
     """For each key, the highest epoch number that this custodian holds or signed a certificate for."""
     return dict(sorted([*(known.signed or {}).items(), *known.epochs]))
 
 
 def _numbers(
-    given: Mapping[str, Testimony], mine: Known, quorum: Quorum
+    given: Mapping[str, RecoveryStatement], mine: CustodianKnowledge, quorum: Quorum
 ) -> tuple[dict[str, int], dict[str, KeyquorumError]]:
     """For each key, the highest credible epoch number. Also an objection for each author that names a higher one.
 
@@ -291,7 +293,12 @@ def _numbers(
     return credible, objections
 
 
-def _epochs(given: Mapping[str, Testimony], missing: tuple[str, ...], mine: Known, signed: Mapping[str, int]) -> Proof:
+def _epochs(
+    given: Mapping[str, RecoveryStatement],
+    missing: tuple[str, ...],
+    mine: CustodianKnowledge,
+    signed: Mapping[str, int],
+) -> Proof:
     retire: dict[tuple[str, int], int] = {}
     withhold: dict[tuple[str, int], list[str]] = {}
     lacking: set[tuple[str, int]] = set()

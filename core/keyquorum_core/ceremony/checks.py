@@ -22,8 +22,8 @@ from keyquorum_core.ceremony.make import (
     require_same,
 )
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.deciding import decisions, is_deciding
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.deciding import decisions, is_commit_quorum
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.quorum import Quorum
 
@@ -37,7 +37,7 @@ def check_present(plan: CeremonyPlan, present: Collection[str]) -> tuple[str, ..
     """
     absent = check_signers(plan, present)
     # Two groups without a common honest custodian could each make this epoch, with different seeds.
-    if not is_deciding(plan.quorum, present):
+    if not is_commit_quorum(plan.quorum, present):
         raise refused(
             "too few custodians are present to decide on an epoch",
             absent,
@@ -62,7 +62,7 @@ def check_signers(plan: CeremonyPlan, present: Collection[str]) -> tuple[str, ..
     absent = tuple(name for name in quorum.ids if name not in present)
     if not absent:
         return ()
-    allowed = plan.policy.absent_at_most if plan.kind is Kind.ROTATE else 0
+    allowed = plan.policy.absent_at_most if plan.kind is CeremonyKind.ROTATE else 0
     # It could leave honest custodians out, so that the others know more seeds.
     if len(absent) > allowed:
         raise refused(

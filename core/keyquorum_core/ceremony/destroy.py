@@ -14,7 +14,7 @@ from typing import ClassVar, Final
 
 from keyquorum_core.ceremony.make import refused, require_same
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.statements import SeedCount, Statement
+from keyquorum_core.ceremony.statements import CeremonyStatement, SeedCount
 from keyquorum_core.encoding.members import Time
 
 CONSENT_TYPE: Final = "application/vnd.keyquorum.destruction-consent.v1+json"
@@ -22,14 +22,14 @@ DESTRUCTION_RECEIPT_TYPE: Final = "application/vnd.keyquorum.destruction-receipt
 
 
 @dataclass(frozen=True, slots=True)
-class Consent(Statement):
+class Consent(CeremonyStatement):
     """``custodian`` agrees to destroy the epoch of the plan, once all agree."""
 
     NAME: ClassVar[str] = "destruction consent"
 
 
 @dataclass(frozen=True, slots=True)
-class DestructionReceipt(Statement):
+class DestructionReceipt(CeremonyStatement):
     """``custodian`` no longer holds seeds of the plan's epoch. It erased ``erased`` seeds (0 if it had none) at
     ``erased_at`` by its own clock."""
 
@@ -52,7 +52,9 @@ def check_receipts(plan: CeremonyPlan, everyone: Collection[str], receipts: Mapp
     _check_all("receipts", plan, everyone, receipts)
 
 
-def _check_all(what: str, plan: CeremonyPlan, everyone: Collection[str], stated: Mapping[str, Statement]) -> None:
+def _check_all(
+    what: str, plan: CeremonyPlan, everyone: Collection[str], stated: Mapping[str, CeremonyStatement]
+) -> None:
     # A coordinator could have an epoch erased, or call it erased, while one custodian refuses.
     if set(stated) != set(everyone):
         names = sorted(set(stated) ^ set(everyone))

@@ -29,10 +29,10 @@ from dataclasses import dataclass, field
 from typing import Annotated, ClassVar, Final, Protocol, cast, runtime_checkable
 
 from keyquorum_core.ceremony.plan import MAX_PLAN, CeremonyPlan
-from keyquorum_core.ceremony.statements import Digests, Statement
+from keyquorum_core.ceremony.statements import CeremonyStatement, Digests
 from keyquorum_core.derivation import hkdf_sha256
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Kind, hexes, sequence, string, take_members, when_read, write_members
+from keyquorum_core.encoding.members import FieldKind, hexes, sequence, string, take_members, when_read, write_members
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import H, H_each, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -58,7 +58,7 @@ Rng = Callable[[int], bytes]
 
 
 @runtime_checkable
-class KeptSeed(Protocol):
+class RetainedSeed(Protocol):
     """A seed that is stored in a hardware module. It never leaves the module, which computes with it."""
 
     def sha256(self, before: bytes, after: bytes) -> bytes:
@@ -69,7 +69,7 @@ class KeptSeed(Protocol):
         """Whether ``commitment`` is SHA-256(before ‖ seed)."""
 
 
-Seed = bytes | KeptSeed
+Seed = bytes | RetainedSeed
 
 
 def new_parts(quorum: Quorum, me: str, rng: Rng = secrets.token_bytes) -> dict[int, bytes]:
@@ -184,14 +184,14 @@ def _derive(
     label, more = _info(before is not None, bound)
     infos = H_each(label, _id_bytes(ceremony_id), ((*more, _u64(index)) for index in indices))
     return {
-        index: _from_kept(kept[index], bytes(inputs[index][SEED_SIZE:]), info)
+        index: _from_retained(kept[index], bytes(inputs[index][SEED_SIZE:]), info)
         if index in kept
         else hkdf_sha256(bytes(inputs[index]), salt=b"", info=info, length=SEED_SIZE)
         for index, info in zip(indices, infos, strict=True)
     }
 
 
-def _from_kept(before: KeptSeed, parts: bytes, info: bytes) -> bytes:
+def _from_retained(before: RetainedSeed, parts: bytes, info: bytes) -> bytes:
     """HKDF-SHA-256 without salt over a seed in a hardware module. Only the inner hash of HKDF-Extract's HMAC under the
     zero key contains the seed, so the module computes only that (RFC 5869 §2.2, RFC 2104 §2)."""
     inner = before.sha256(b"\x36" * _BLOCK, parts)
@@ -254,7 +254,7 @@ def require_same(message: str, custodian: str, *, expected: object, actual: obje
 
 
 @dataclass(frozen=True, slots=True)
-class PartsHeader(Statement):
+class PartsHeader(CeremonyStatement):
     """A custodian's statement about the parts that it sealed. ``keys`` has the digest of the ceremony key of each
     custodian that takes part, ``recipients`` the SHA-256 of the blob for each co-holder among them."""
 
@@ -287,7 +287,7 @@ def _read_commitments(payload: Fields, name: str) -> dict[int, bytes]:
     return {index: digest for (index, _), digest in zip(rows, digests, strict=True)}
 
 
-_COMMITMENTS = Kind(
+_COMMITMENTS = FieldKind(
     "commitments by index",
     lambda value: isinstance(value, Mapping),
     _read_commitments,
@@ -296,7 +296,7 @@ _COMMITMENTS = Kind(
 
 
 @dataclass(frozen=True, slots=True)
-class Commitments(Statement):
+class Commitments(CeremonyStatement):
     """A custodian's commitments to its seeds: for each seed, by index, the 32-byte :func:`commitment`.
 
     The payload has them as an ascending list of ``[index, hex]``, so that a repeated index is visible and refused.
@@ -318,7 +318,7 @@ class Commitments(Statement):
         return cls(plan.digest, custodian, commitments_to(plan.ceremony_id, seeds), dict(headers))
 
 
-_PLAN = Kind(
+_PLAN = FieldKind(
     "a ceremony plan",
     lambda value: isinstance(value, CeremonyPlan),
     lambda members, name: CeremonyPlan.parse(jcs.dumps(members.object(name).rest())),  # parse() has a cache

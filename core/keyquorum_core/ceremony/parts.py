@@ -21,7 +21,7 @@ from typing import ClassVar, Final
 from keyquorum_core import derivation
 from keyquorum_core.ceremony.make import PartsHeader, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.statements import PublicKey, Statement
+from keyquorum_core.ceremony.statements import CeremonyStatement, PublicKey
 from keyquorum_core.crypto.hpke import MAX_PUBLIC, RecipientKey, check_public, seal, suite_of
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -31,7 +31,7 @@ CEREMONY_KEY_TYPE: Final = "application/vnd.keyquorum.ceremony-key.v1+json"
 
 
 @dataclass(frozen=True, slots=True)
-class CeremonyKey(Statement):
+class CeremonyKey(CeremonyStatement):
     """``custodian`` takes part in the ceremony of the plan. Parts are sealed to its key ``hpke``."""
 
     NAME: ClassVar[str] = "ceremony key"

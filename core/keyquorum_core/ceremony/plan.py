@@ -18,7 +18,7 @@ from functools import lru_cache
 from typing import Annotated, Final
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, REBUILDING, Kind
+from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, REBUILDING, CeremonyKind
 from keyquorum_core.crypto.signing import PublicIdentity, open_multi, peek_payload, sign_many
 from keyquorum_core.encoding import jcs, members
 from keyquorum_core.encoding.members import (
@@ -87,7 +87,7 @@ def _write_quorum(quorum: Quorum) -> dict[str, object]:
     }
 
 
-_QUORUM: Final = members.Kind(
+_QUORUM: Final = members.FieldKind(
     "a quorum", lambda value: isinstance(value, Quorum), _read_quorum, _write_quorum, is_inline=True
 )
 
@@ -111,7 +111,7 @@ class CeremonyPlan:
     quorum: Annotated[Quorum, _QUORUM]
     created_at: Time
     policy: Annotated[KeyPolicy, nested(KeyPolicy)] = field(default_factory=KeyPolicy)
-    kind: Annotated[Kind, enum(Kind)] = Kind.GENERATE
+    kind: Annotated[CeremonyKind, enum(CeremonyKind)] = CeremonyKind.GENERATE
     ordered_by: Annotated[OrderedBy, enum(OrderedBy)] = OrderedBy.OPERATORS
     certificate: Annotated[str, text("([0-9a-f]{64})?")] = ""
     target: Annotated[str, string(32, 0)] = ""
@@ -119,7 +119,7 @@ class CeremonyPlan:
 
     def __post_init__(self) -> None:
         check_members(self, "ceremony plan")
-        object.__setattr__(self, "kind", Kind(self.kind))
+        object.__setattr__(self, "kind", CeremonyKind(self.kind))
         object.__setattr__(self, "ordered_by", OrderedBy(self.ordered_by))
         _check_sense(self)
         object.__setattr__(self, "_payload", jcs.dumps(self.as_dict()))
@@ -131,7 +131,7 @@ class CeremonyPlan:
     @property
     def is_first(self) -> bool:
         """Whether the plan makes a key's first epoch."""
-        return self.kind is Kind.GENERATE and self.certificate in ("", NO_EPOCH)
+        return self.kind is CeremonyKind.GENERATE and self.certificate in ("", NO_EPOCH)
 
     def to_payload(self) -> bytes:
         """RFC 8785 JSON of type ``PLAN_TYPE``."""
@@ -162,17 +162,17 @@ def _check_sense(plan: CeremonyPlan) -> None:
         plan.quorum.require_member(target)
     elif target:
         raise _senseless(f"{kind} has no target", actual=target)
-    first = kind is Kind.GENERATE and plan.epoch == 1
+    first = kind is CeremonyKind.GENERATE and plan.epoch == 1
     if first == bool(certificate):
         raise _senseless(
             "only a key's first epoch has no previous certificate",
             expected="no certificate for a key's first epoch, one for everything else",
             actual=certificate or "none",
         )
-    if kind is Kind.ROTATE and plan.epoch == 1:
+    if kind is CeremonyKind.ROTATE and plan.epoch == 1:
         raise _senseless("a key's first epoch cannot be made by a rotation", expected="epoch 2 or later", actual=1)
     # A coordinator alone could make keys, or have seeds given to a new custodian.
-    if kind in (Kind.GENERATE, Kind.REPLACE) and plan.ordered_by is not OrderedBy.OPERATORS:
+    if kind in (CeremonyKind.GENERATE, CeremonyKind.REPLACE) and plan.ordered_by is not OrderedBy.OPERATORS:
         raise _senseless(f"only operators can order {kind}", expected="operators", actual=plan.ordered_by)
 
 
@@ -225,7 +225,9 @@ def open_plan(
                 actual="signatures, or another form of the plan",
             )
         return OrderedPlan(plan, payload, ())
-    needed = threshold if plan.kind is Kind.DESTROY or (plan.kind is Kind.REPLACE and not by_ledger) else 1
+    needed = (
+        threshold if plan.kind is CeremonyKind.DESTROY or (plan.kind is CeremonyKind.REPLACE and not by_ledger) else 1
+    )
     payload, signers = open_multi(envelope, PLAN_TYPE, operators, needed, "ceremony plan")
     return OrderedPlan(plan, payload, signers)
 
@@ -291,14 +293,14 @@ def check_order(
     if plan.quorum != before.quorum:
         raise _needs_operators("quorum", expected=before.quorum, actual=plan.quorum)
     policy = before.policy
-    if plan.kind is Kind.ROTATE:
+    if plan.kind is CeremonyKind.ROTATE:
         if policy.canary:
             return
         # A coordinator could rotate at will, and so start the time until an epoch is destroyed.
         if policy.rotate_after_seconds == 0:
             raise _too_soon(plan, "the key's policy does not rotate it automatically", "an operator's order")
         _require_due(plan, activated_at + policy.rotate_after_seconds, now)
-    elif plan.kind is Kind.DESTROY:
+    elif plan.kind is CeremonyKind.DESTROY:
         # A coordinator could destroy an epoch that owners still use.
         if retired_at is None:
             raise _too_soon(plan, "the epoch is still active", "a retired epoch, or an operator's order")

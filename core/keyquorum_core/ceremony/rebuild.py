@@ -25,10 +25,10 @@ from keyquorum_core.ceremony.checks import right_seeds
 from keyquorum_core.ceremony.make import EpochCertificate, refused, require_same
 from keyquorum_core.ceremony.parts import SealedPart, shared_indices, usable_suite
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.statements import PublicKey, SeedCount, Statement
+from keyquorum_core.ceremony.statements import CeremonyStatement, PublicKey, SeedCount
 from keyquorum_core.ceremony.states import PLAN_SKEW
 from keyquorum_core.crypto.hpke import MAX_PUBLIC, RecipientKey, seal
-from keyquorum_core.encoding.members import CustodianId, Kind, Sha256, Time
+from keyquorum_core.encoding.members import CustodianId, FieldKind, Sha256, Time
 from keyquorum_core.encoding.names import CUSTODIAN_ID, check, within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.transcript import H
@@ -48,7 +48,7 @@ _MAX_STATEMENT = 1 << 16
 
 
 @dataclass(frozen=True, slots=True)
-class RebuildRequest(Statement):
+class RebuildRequest(CeremonyStatement):
     """``custodian`` asks its co-holders for its seeds. They seal them to ``hpke``, a key for this ceremony only.
     ``time`` is by the custodian's clock."""
 
@@ -60,7 +60,7 @@ class RebuildRequest(Statement):
 
 
 @dataclass(frozen=True, slots=True)
-class Gift(Statement):
+class Gift(CeremonyStatement):
     """``custodian`` sealed the seeds that it shares with ``to`` in the blob with the digest ``sealed_sha256``."""
 
     NAME: ClassVar[str] = "rebuild gift"
@@ -79,11 +79,11 @@ def _read_wrong(payload: Fields, name: str) -> dict[str, int]:
     return {each: counts.integer(each, 1, MAX_SEEDS_EACH) for each in custodians}
 
 
-_WRONG: Final = Kind("numbers of seeds by custodian", lambda value: isinstance(value, Mapping), _read_wrong, dict)
+_WRONG: Final = FieldKind("numbers of seeds by custodian", lambda value: isinstance(value, Mapping), _read_wrong, dict)
 
 
 @dataclass(frozen=True, slots=True)
-class RebuildReceipt(Statement):
+class RebuildReceipt(CeremonyStatement):
     """``custodian`` has all of its seeds again, ``seeds`` in number, as in the certificate with digest ``certificate``.
     ``wrong`` has the number of wrong seeds by co-holder. If a blob could not be used, all of its seeds are wrong."""
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Self, TypeAlias
 
 from keyquorum_core.crypto.hpke import MAX_PUBLIC
-from keyquorum_core.encoding.members import CustodianId, JsonRecord, Kind, Sha256, binary, integer
+from keyquorum_core.encoding.members import CustodianId, FieldKind, JsonRecord, Sha256, binary, integer
 from keyquorum_core.encoding.names import CUSTODIAN_ID, SHA256_HEX
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
@@ -29,7 +29,7 @@ def _read_digests(payload: Fields, name: str) -> dict[str, str]:
     return digests
 
 
-_DIGESTS = Kind("digests by custodian", lambda value: isinstance(value, Mapping), _read_digests, dict)
+_DIGESTS = FieldKind("digests by custodian", lambda value: isinstance(value, Mapping), _read_digests, dict)
 
 Digests: TypeAlias = Annotated[Mapping[str, str], _DIGESTS]
 """Custodian id → digest. Checked only when it is read."""
@@ -39,7 +39,7 @@ SeedCount: TypeAlias = Annotated[int, integer(0, MAX_SEEDS_EACH)]
 
 
 @dataclass(frozen=True, slots=True)
-class Statement(JsonRecord):
+class CeremonyStatement(JsonRecord):
     """A statement that ``custodian`` signs about the plan with the digest ``plan_digest``."""
 
     plan_digest: Sha256
@@ -53,7 +53,7 @@ class Statement(JsonRecord):
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        statement = super(Statement, cls).parse(data)
+        statement = super(CeremonyStatement, cls).parse(data)
         object.__setattr__(statement, "_payload", data)  # a statement that was read is then named by its digest
         return statement
 

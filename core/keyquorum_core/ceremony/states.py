@@ -19,7 +19,7 @@ from enum import StrEnum
 from typing import Final
 
 
-class Kind(StrEnum):
+class CeremonyKind(StrEnum):
     """The purpose of a ceremony."""
 
     GENERATE = "generate"
@@ -34,11 +34,11 @@ class Kind(StrEnum):
     """Erases an epoch's seeds at all custodians."""
 
 
-MAKING: Final = frozenset({Kind.GENERATE, Kind.ROTATE})
-REBUILDING: Final = frozenset({Kind.REPAIR, Kind.REPLACE})
+MAKING: Final = frozenset({CeremonyKind.GENERATE, CeremonyKind.ROTATE})
+REBUILDING: Final = frozenset({CeremonyKind.REPAIR, CeremonyKind.REPLACE})
 
 
-class Step(StrEnum):
+class CeremonyStep(StrEnum):
     """A coordinator's position in a ceremony: the step that it asks custodians for, or the end."""
 
     PROPOSE = "propose"
@@ -53,7 +53,7 @@ class Step(StrEnum):
     CANCELLED = "cancelled"
 
 
-class State(StrEnum):
+class CeremonyState(StrEnum):
     """A custodian's position in a ceremony."""
 
     NEW = "new"
@@ -80,38 +80,38 @@ class Phase:
     ceremony cannot be cancelled once this step has begun.
     """
 
-    step: Step
-    reaches: frozenset[State]
+    step: CeremonyStep
+    reaches: frozenset[CeremonyState]
     attempt: float
     patience: float
     binding: bool = False
 
 
-def _phase(step: Step, *reaches: State, binding: bool = False, patience: float = 300.0) -> Phase:
+def _phase(step: CeremonyStep, *reaches: CeremonyState, binding: bool = False, patience: float = 300.0) -> Phase:
     return Phase(step, frozenset(reaches), attempt=60.0, patience=patience, binding=binding)
 
 
 _MAKE: Final = (
-    _phase(Step.PROPOSE, State.PROPOSED),
-    _phase(Step.SHARE, State.SHARED),
-    _phase(Step.DELIVER, State.DELIVERED),
-    _phase(Step.CONFIRM, State.CONFIRMED),
-    _phase(Step.ACTIVATE, State.ACTIVE, binding=True),
+    _phase(CeremonyStep.PROPOSE, CeremonyState.PROPOSED),
+    _phase(CeremonyStep.SHARE, CeremonyState.SHARED),
+    _phase(CeremonyStep.DELIVER, CeremonyState.DELIVERED),
+    _phase(CeremonyStep.CONFIRM, CeremonyState.CONFIRMED),
+    _phase(CeremonyStep.ACTIVATE, CeremonyState.ACTIVE, binding=True),
 )
 _REBUILD: Final = (
-    _phase(Step.PROPOSE, State.PROPOSED),
-    _phase(Step.GIVE, State.GIVEN),
-    _phase(Step.RESTORE, State.RESTORED),
+    _phase(CeremonyStep.PROPOSE, CeremonyState.PROPOSED),
+    _phase(CeremonyStep.GIVE, CeremonyState.GIVEN),
+    _phase(CeremonyStep.RESTORE, CeremonyState.RESTORED),
 )
 
-PHASES: Final[Mapping[Kind, tuple[Phase, ...]]] = {
-    Kind.GENERATE: _MAKE,
-    Kind.ROTATE: _MAKE,
-    Kind.REPAIR: _REBUILD,
-    Kind.REPLACE: _REBUILD,
-    Kind.DESTROY: (
-        _phase(Step.PROPOSE, State.PROPOSED),
-        _phase(Step.ERASE, State.DESTROYED, binding=True),
+PHASES: Final[Mapping[CeremonyKind, tuple[Phase, ...]]] = {
+    CeremonyKind.GENERATE: _MAKE,
+    CeremonyKind.ROTATE: _MAKE,
+    CeremonyKind.REPAIR: _REBUILD,
+    CeremonyKind.REPLACE: _REBUILD,
+    CeremonyKind.DESTROY: (
+        _phase(CeremonyStep.PROPOSE, CeremonyState.PROPOSED),
+        _phase(CeremonyStep.ERASE, CeremonyState.DESTROYED, binding=True),
     ),
 }
 APPROVAL_PATIENCE: Final = 7 * 86400
@@ -121,59 +121,65 @@ PLAN_LIFETIME: Final = 8 * 86400
 PLAN_SKEW: Final = 300
 """How far a plan's date may be ahead of a custodian's clock, in seconds."""
 
-FINAL: Final = frozenset({State.ACTIVE, State.GIVEN, State.RESTORED, State.DESTROYED})
+FINAL: Final = frozenset({CeremonyState.ACTIVE, CeremonyState.GIVEN, CeremonyState.RESTORED, CeremonyState.DESTROYED})
 """States in which a custodian has finished its part."""
 
-_STATES_MAKING: Final[Mapping[State, frozenset[State]]] = {
-    State.NEW: frozenset({State.PENDING, State.PROPOSED}),
-    State.PENDING: frozenset({State.PROPOSED, State.CANCELLED}),
-    State.PROPOSED: frozenset({State.SHARED, State.CANCELLED}),
-    State.SHARED: frozenset({State.DELIVERED, State.CANCELLED}),
-    State.DELIVERED: frozenset({State.CONFIRMED, State.CANCELLED}),
-    State.CONFIRMED: frozenset({State.ACTIVE, State.CANCELLED}),
-    State.ACTIVE: frozenset(),
-    State.CANCELLED: frozenset({State.ACTIVE}),  # only if it had confirmed, and with a complete certificate
+_STATES_MAKING: Final[Mapping[CeremonyState, frozenset[CeremonyState]]] = {
+    CeremonyState.NEW: frozenset({CeremonyState.PENDING, CeremonyState.PROPOSED}),
+    CeremonyState.PENDING: frozenset({CeremonyState.PROPOSED, CeremonyState.CANCELLED}),
+    CeremonyState.PROPOSED: frozenset({CeremonyState.SHARED, CeremonyState.CANCELLED}),
+    CeremonyState.SHARED: frozenset({CeremonyState.DELIVERED, CeremonyState.CANCELLED}),
+    CeremonyState.DELIVERED: frozenset({CeremonyState.CONFIRMED, CeremonyState.CANCELLED}),
+    CeremonyState.CONFIRMED: frozenset({CeremonyState.ACTIVE, CeremonyState.CANCELLED}),
+    CeremonyState.ACTIVE: frozenset(),
+    CeremonyState.CANCELLED: frozenset(
+        {CeremonyState.ACTIVE}
+    ),  # only if it had confirmed, and with a complete certificate
 }
-_STATES_REBUILDING: Final[Mapping[State, frozenset[State]]] = {
-    State.NEW: frozenset({State.PENDING, State.PROPOSED}),
-    State.PENDING: frozenset({State.PROPOSED, State.CANCELLED}),
-    State.PROPOSED: frozenset({State.GIVEN, State.RESTORED, State.CANCELLED}),  # given: co-holders; restored: target
-    State.GIVEN: frozenset(),
-    State.RESTORED: frozenset(),
-    State.CANCELLED: frozenset(),
+_STATES_REBUILDING: Final[Mapping[CeremonyState, frozenset[CeremonyState]]] = {
+    CeremonyState.NEW: frozenset({CeremonyState.PENDING, CeremonyState.PROPOSED}),
+    CeremonyState.PENDING: frozenset({CeremonyState.PROPOSED, CeremonyState.CANCELLED}),
+    CeremonyState.PROPOSED: frozenset(
+        {CeremonyState.GIVEN, CeremonyState.RESTORED, CeremonyState.CANCELLED}
+    ),  # given: co-holders; restored: target
+    CeremonyState.GIVEN: frozenset(),
+    CeremonyState.RESTORED: frozenset(),
+    CeremonyState.CANCELLED: frozenset(),
 }
-_STATES_DESTROYING: Final[Mapping[State, frozenset[State]]] = {
-    State.NEW: frozenset({State.PENDING, State.PROPOSED}),
-    State.PENDING: frozenset({State.PROPOSED, State.CANCELLED}),
-    State.PROPOSED: frozenset({State.ERASED, State.CANCELLED}),
-    State.ERASED: frozenset({State.DESTROYED}),
-    State.DESTROYED: frozenset(),
-    State.CANCELLED: frozenset(),
+_STATES_DESTROYING: Final[Mapping[CeremonyState, frozenset[CeremonyState]]] = {
+    CeremonyState.NEW: frozenset({CeremonyState.PENDING, CeremonyState.PROPOSED}),
+    CeremonyState.PENDING: frozenset({CeremonyState.PROPOSED, CeremonyState.CANCELLED}),
+    CeremonyState.PROPOSED: frozenset({CeremonyState.ERASED, CeremonyState.CANCELLED}),
+    CeremonyState.ERASED: frozenset({CeremonyState.DESTROYED}),
+    CeremonyState.DESTROYED: frozenset(),
+    CeremonyState.CANCELLED: frozenset(),
 }
 
-MOVES: Final[Mapping[Kind, Mapping[State, frozenset[State]]]] = {
-    Kind.GENERATE: _STATES_MAKING,
-    Kind.ROTATE: _STATES_MAKING,
-    Kind.REPAIR: _STATES_REBUILDING,
-    Kind.REPLACE: _STATES_REBUILDING,
-    Kind.DESTROY: _STATES_DESTROYING,
+MOVES: Final[Mapping[CeremonyKind, Mapping[CeremonyState, frozenset[CeremonyState]]]] = {
+    CeremonyKind.GENERATE: _STATES_MAKING,
+    CeremonyKind.ROTATE: _STATES_MAKING,
+    CeremonyKind.REPAIR: _STATES_REBUILDING,
+    CeremonyKind.REPLACE: _STATES_REBUILDING,
+    CeremonyKind.DESTROY: _STATES_DESTROYING,
 }
 """Kind → a custodian's state → the states that may follow."""
 
 
-def _positions(kind: Kind) -> Mapping[Step, frozenset[Step]]:
+def _positions(kind: CeremonyKind) -> Mapping[CeremonyStep, frozenset[CeremonyStep]]:
     phases = PHASES[kind]
-    following = [*(each.step for each in phases[1:]), Step.DONE]
+    following = [*(each.step for each in phases[1:]), CeremonyStep.DONE]
     return {
-        each.step: frozenset({after} if each.binding else {after, Step.CANCELLED})
+        each.step: frozenset({after} if each.binding else {after, CeremonyStep.CANCELLED})
         for each, after in zip(phases, following, strict=True)
     }
 
 
-POSITIONS: Final[Mapping[Kind, Mapping[Step, frozenset[Step]]]] = {kind: _positions(kind) for kind in Kind}
+POSITIONS: Final[Mapping[CeremonyKind, Mapping[CeremonyStep, frozenset[CeremonyStep]]]] = {
+    kind: _positions(kind) for kind in CeremonyKind
+}
 """Kind → a coordinator's step → the steps that may follow."""
 
 
-def phase(kind: Kind, step: Step) -> Phase:
+def phase(kind: CeremonyKind, step: CeremonyStep) -> Phase:
     """The phase of ``kind`` for ``step``. Raises :class:`KeyError` if the kind does not have that step."""
     return {each.step: each for each in PHASES[kind]}[step]

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TypeVar
 
-from keyquorum_core.changes.statement import LOSS, Question, Statement, read_loss
+from keyquorum_core.changes.statement import LOSS, LedgerStatement, Question, read_loss
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
@@ -21,7 +21,7 @@ HELD_BACK = "the change waits for its admin"
 UNDECIDED = "it waits until the change is committed"
 
 
-class Outcome(StrEnum):
+class ChangeOutcome(StrEnum):
     """The four ways in which a change ends for its signer."""
 
     IN_FORCE = "in force"
@@ -34,7 +34,7 @@ class Outcome(StrEnum):
 class Confirmation:
     """The outcome of a change to the ledger."""
 
-    outcome: Outcome
+    outcome: ChangeOutcome
     missing: Mapping[str, str]
     """The custodians at which the change is not known to be in force, each with the reason."""
     applied: bool = False
@@ -47,14 +47,14 @@ class Confirmation:
 
 
 @dataclass(frozen=True, slots=True)
-class Stated:
+class StatedChange:
     """A topic's change, and what it means. Both are empty if the topic has none."""
 
     digest: str
     means: str
 
 
-class Statements:
+class LedgerStatements:
     """The valid answers to one question. ``envelopes`` and ``problems`` are what the coordinator passed on."""
 
     def __init__(
@@ -63,16 +63,16 @@ class Statements:
         self._quorum = roster.quorum_of()
         self._roster = roster.digest
         self._previous_roster = roster.previous
-        self.valid: dict[str, Statement] = {}
+        self.valid: dict[str, LedgerStatement] = {}
         self.problems: dict[str, str] = {}
         """Why each other custodian has no valid statement. Only for display."""
-        self._others: dict[str, Statement] = {}
+        self._others: dict[str, LedgerStatement] = {}
         for custodian in roster.custodians:
             if custodian.id not in envelopes:
                 self.problems[custodian.id] = problems.get(custodian.id, "")[:300] or "no statement"
                 continue
             try:
-                found = Statement.verify(envelopes[custodian.id], custodian.identity)
+                found = LedgerStatement.verify(envelopes[custodian.id], custodian.identity)
                 _require_fresh(found, roster, question)
                 self._others[custodian.id] = found
                 _require_answer(found, self._roster, question)
@@ -100,7 +100,7 @@ class Statements:
                 return digest
         return ""
 
-    def agreed(self, what: str, value: Callable[[Statement], T]) -> T:
+    def agreed(self, what: str, value: Callable[[LedgerStatement], T]) -> T:
         """The one value that the current statements of a quorum have. Raises ``NO_QUORUM``."""
         stating: dict[T, list[str]] = defaultdict(list)
         for name, each in self.current.items():
@@ -130,22 +130,30 @@ class Statements:
             return "Bring back the custodians or witnesses that do not cosign. `keyquorum status` names them."
         return "Try again. `keyquorum status` shows which custodians are missing."
 
-    def newest(self, topic: Topic) -> Stated:
+    def newest(self, topic: Topic) -> StatedChange:
         """The change that the next one must replace. Raises ``NO_QUORUM``."""
         tag = topic.tag
-        return self.agreed(_words(topic), lambda each: Stated(each.topic(tag).newest, each.topic(tag).newest_means))
+        return self.agreed(
+            _words(topic), lambda each: StatedChange(each.topic(tag).newest, each.topic(tag).newest_means)
+        )
 
-    def decided(self, topic: Topic) -> Stated:
+    def decided(self, topic: Topic) -> StatedChange:
         """The newest change that no fork can undo. Raises ``NO_QUORUM``."""
         tag = topic.tag
-        return self.agreed(_words(topic), lambda each: Stated(each.topic(tag).decided, each.topic(tag).decided_means))
+        return self.agreed(
+            _words(topic), lambda each: StatedChange(each.topic(tag).decided, each.topic(tag).decided_means)
+        )
 
-    def latest(self, topic: Topic) -> Stated:
+    def latest(self, topic: Topic) -> StatedChange:
         """As :meth:`newest`, but also a change that a continuation has left out. Raises ``NO_QUORUM``."""
 
-        def used(each: Statement) -> Stated:
+        def used(each: LedgerStatement) -> StatedChange:
             state = each.topic(topic.tag)
-            return Stated(state.kept, state.kept_means) if state.kept else Stated(state.newest, state.newest_means)
+            return (
+                StatedChange(state.kept, state.kept_means)
+                if state.kept
+                else StatedChange(state.newest, state.newest_means)
+            )
 
         return self.agreed(_words(topic), used)
 
@@ -178,7 +186,7 @@ class Statements:
             next_step="Correct the name, or ask the operators to add this owner.",
         )
 
-    def reached(self, value: Callable[[Statement], int]) -> int:
+    def reached(self, value: Callable[[LedgerStatement], int]) -> int:
         """The highest number that the current statements of a quorum reach, so that no liar can raise it. Or 0."""
         return self._quorum.reached({name: value(each) for name, each in self.current.items()})
 
@@ -191,12 +199,12 @@ class Statements:
         missing = self._missing(lambda each: _why_not(each, digest, restricts=restricts))
         applied = self._stated(lambda each: _has(each, digest))
         if not missing:
-            return Confirmation(Outcome.IN_FORCE, {}, applied=True)
+            return Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
         if self._stated(lambda each: digest in each.decided):
             return self._decided(missing)
         if last_moment and self._stated(lambda each: each.decided_time > last_moment and digest not in each.applied):
-            return Confirmation(Outcome.FAILED, missing)
-        return Confirmation(Outcome.UNKNOWN, missing, applied)
+            return Confirmation(ChangeOutcome.FAILED, missing)
+        return Confirmation(ChangeOutcome.UNKNOWN, missing, applied)
 
     def confirmation_as_newest(self, digest: str, *, restricts: bool = False) -> Confirmation:
         """As :meth:`confirmation`, for a change that holds a topic's whole value. The question must have its topic."""
@@ -206,19 +214,19 @@ class Statements:
         if not later:
             return found
         return Confirmation(
-            Outcome.UNKNOWN, {**found.missing, **dict.fromkeys(later, "a later change has replaced it")}
+            ChangeOutcome.UNKNOWN, {**found.missing, **dict.fromkeys(later, "a later change has replaced it")}
         )
 
     def absence(self, topic: Topic) -> Confirmation:
         """As :meth:`confirmation_as_newest`, for the fact that a topic in the question has no change."""
         missing = self._missing(lambda each: _why_not_absent(each, topic))
         if not missing:
-            return Confirmation(Outcome.IN_FORCE, {}, applied=True)
+            return Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
         if any(each.topic(topic.tag).newest for each in self.valid.values()) or not self._stated(lambda _: True):
-            return Confirmation(Outcome.UNKNOWN, missing)
+            return Confirmation(ChangeOutcome.UNKNOWN, missing)
         return self._decided(missing)
 
-    def _missing(self, why_not: Callable[[Statement], str]) -> dict[str, str]:
+    def _missing(self, why_not: Callable[[LedgerStatement], str]) -> dict[str, str]:
         missing = {name: why for name, why in self.problems.items() if name not in self.valid}
         for name, each in self.valid.items():
             if why := why_not(each):
@@ -230,7 +238,7 @@ class Statements:
             elif each.leaving:
                 missing[name] = "the roster that removes or replaces a custodian is not committed yet"
             # It cannot tell the real log from a false one, so a continuation could make it forget the change.
-            elif not each.decided_at and not each.decided_size:
+            elif not each.decided_at and not each.committed_size:
                 missing[name] = "it waits for its first decision in this ledger"
         return missing
 
@@ -239,29 +247,29 @@ class Statements:
         by = max(each.time + each.max_decision_age for each in self.current.values())
         # It can only make this one earlier, but not 0: that means no date, and so no warning.
         as_of = max(1, min(each.decided_at for each in self.current.values()))
-        return Confirmation(Outcome.DECIDED, missing, applied=True, everywhere_by=by, as_of=as_of)
+        return Confirmation(ChangeOutcome.DECIDED, missing, applied=True, everywhere_by=by, as_of=as_of)
 
-    def _stated(self, holds: Callable[[Statement], bool]) -> bool:
+    def _stated(self, holds: Callable[[LedgerStatement], bool]) -> bool:
         return self._quorum.is_qualified([name for name, each in self.current.items() if holds(each)])
 
 
-def _has(statement: Statement, digest: str) -> bool:
+def _has(statement: LedgerStatement, digest: str) -> bool:
     # A fork can still undo an undecided change that the custodian holds back.
     return digest in statement.applied and (digest in statement.decided or digest not in statement.held_back)
 
 
-def _is_replaced(statement: Statement, digest: str) -> bool:
+def _is_replaced(statement: LedgerStatement, digest: str) -> bool:
     return digest in statement.applied and all(each.newest != digest for each in statement.topics)
 
 
-def _knows(statement: Statement, roster: str) -> bool:
+def _knows(statement: LedgerStatement, roster: str) -> bool:
     if roster == statement.roster:
         return True
     # Other changes are held back too, and a liar could name one of them as its roster.
     return roster == statement.ledger_roster and roster in statement.held_back
 
 
-def _require_fresh(found: Statement, roster: Roster, question: Question) -> None:
+def _require_fresh(found: LedgerStatement, roster: Roster, question: Question) -> None:
     # The custodian's key may also be in use in another cluster.
     if found.cluster_id != roster.cluster_id:
         raise RefusedError(Reason.ROSTER, "its statement is for another cluster")
@@ -270,7 +278,7 @@ def _require_fresh(found: Statement, roster: Roster, question: Question) -> None
         raise RefusedError(Reason.STALE, "its statement answers an earlier question")
 
 
-def _require_answer(found: Statement, roster: str, question: Question) -> None:
+def _require_answer(found: LedgerStatement, roster: str, question: Question) -> None:
     # A quorum of one roster need not have an honest member in common with the voters of another.
     if not _knows(found, roster):
         raise RefusedError(Reason.ROSTER, "it uses another roster")
@@ -287,7 +295,7 @@ def _require_answer(found: Statement, roster: str, question: Question) -> None:
         raise RefusedError(Reason.LEDGER_ROLLBACK, "it lacks changes that were committed earlier")
 
 
-def _why_not(statement: Statement, digest: str, *, restricts: bool) -> str:
+def _why_not(statement: LedgerStatement, digest: str, *, restricts: bool) -> str:
     if digest not in statement.applied:
         return "it does not have the change"
     if not restricts and digest not in statement.decided:
@@ -297,7 +305,7 @@ def _why_not(statement: Statement, digest: str, *, restricts: bool) -> str:
     return ""
 
 
-def _why_not_absent(statement: Statement, topic: Topic) -> str:
+def _why_not_absent(statement: LedgerStatement, topic: Topic) -> str:
     state = statement.topic(topic.tag)
     if state.newest:
         return "it knows a change"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, NamedTuple
 
 from keyquorum_core.changes.owner_value import OwnerValue
-from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, require_predecessor
+from keyquorum_core.changes.state import Effect, LedgerState, require_in_time, require_predecessor, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.members import Sha256, Time, binary, string, text, texts
@@ -98,7 +98,7 @@ class ApprovalRequest(OwnerValue):
     def asker(self) -> Asker:
         return Asker(self.owner, self.delegate, self.identity)
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         return Effect(self.topic, change.digest)
 
 
@@ -123,13 +123,13 @@ class Approval(OwnerValue):
     def follows(self) -> Topic:
         return approved(self.identity, self.scope)
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         if self.refusal:  # it only restricts, so it needs no predecessor and never expires
             return Effect(self.topic, change.digest, REFUSED + self.refusal)
         if not (self.scope and self.reason):
             raise MalformedError(Reason.MALFORMED, "an approval needs a scope and a reason")
         # The coordinator could hold an approval back, and enter it after its signer has taken it back.
-        if meaning(self.topic, state).refusal:
+        if value_of_topic(self.topic, state).refusal:
             raise RefusedError(Reason.REVOKED, "its signer has refused this request")
         last, marks = state.newest(self.follows), {self.follows: ""}
         # It could also enter it after a later approval, and so undo that one's earlier end, or its refusal.
@@ -137,6 +137,6 @@ class Approval(OwnerValue):
         require_in_time(change, state)
         earlier = None if last is None else Approval.of(last.content)
         # Custodians count only the newest approval of a scope. The earlier one must not look as if it counted.
-        if earlier is not None and earlier.request != self.request and meaning(earlier.topic, state).is_approved:
+        if earlier is not None and earlier.request != self.request and value_of_topic(earlier.topic, state).is_approved:
             marks[earlier.topic] = REPLACED + self.request
         return Effect(self.topic, change.digest, APPROVED, marks)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated, Final
 
-from keyquorum_core.changes.state import Effect, State, meaning, roster_in_force
+from keyquorum_core.changes.state import Effect, LedgerState, roster_in_force, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import Bool, check_members, read_members, text, write_members
@@ -26,7 +26,7 @@ _MAX_ENVELOPE: Final = 16 << 10
 """It needs only one signature."""
 
 
-class Ending(StrEnum):
+class CeremonyEnding(StrEnum):
     """How a ceremony, or a consent to it, has ended."""
 
     OPEN = ""
@@ -34,14 +34,14 @@ class Ending(StrEnum):
     COMPLETED = COMPLETED
 
 
-def ceremony_topic(ceremony_id: str) -> Topic[Ending]:
+def ceremony_topic(ceremony_id: str) -> Topic[CeremonyEnding]:
     """Means ``cancelled`` after an operator's cancellation, and ``completed`` after the ceremony's outcome."""
-    return Topic(KIND, ceremony_id, parse=Ending)
+    return Topic(KIND, ceremony_id, parse=CeremonyEnding)
 
 
-def consent_topic(ceremony_id: str) -> Topic[Ending]:
+def consent_topic(ceremony_id: str) -> Topic[CeremonyEnding]:
     """Means ``cancelled`` after a custodian has taken back its consent to an erasure."""
-    return Topic(KIND, f"{ceremony_id}/consent", parse=Ending)
+    return Topic(KIND, f"{ceremony_id}/consent", parse=CeremonyEnding)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,17 +80,17 @@ def open_cancellation(content: bytes, roster: Roster) -> tuple[Bulletin, Cancell
     return verify_bulletin(content, KIND, signers, 1, cluster=roster.cluster), found
 
 
-def judge_cancellation(content: bytes, state: State) -> Effect:
+def judge_cancellation(content: bytes, state: LedgerState) -> Effect:
     """The rule for cancellations."""
     change, found = open_cancellation(content, roster_in_force(state))
     # Custodians may have erased the epoch already.
-    if meaning(ceremony_topic(found.ceremony_id), state) is Ending.COMPLETED:
+    if value_of_topic(ceremony_topic(found.ceremony_id), state) is CeremonyEnding.COMPLETED:
         raise StateError(Reason.STATE, f"ceremony {found.ceremony_id} can no longer be cancelled", actual=COMPLETED)
     return Effect(found.topic, change.digest, CANCELLED)
 
 
-def require_not_cancelled(ending: Ending) -> None:
+def require_not_cancelled(ending: CeremonyEnding) -> None:
     """Raises :class:`StateError` (``STATE``) for a ceremony or a consent that was cancelled."""
     # The coordinator could say that it has cancelled the ceremony, and keep its outcome for later.
-    if ending is Ending.CANCELLED:
+    if ending is CeremonyEnding.CANCELLED:
         raise StateError(Reason.STATE, "the ceremony was cancelled first")

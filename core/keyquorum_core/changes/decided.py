@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.changes.state import Effect, State, verify_custodians_word
+from keyquorum_core.changes.state import Effect, LedgerState, verify_signed_declaration
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import Sha256, check_members, read_members, write_members
@@ -20,7 +20,7 @@ KIND: Final = "decided"
 
 
 @dataclass(frozen=True, slots=True)
-class Decided:
+class CommitDeclaration:
     """The custodian with the fingerprint ``custodian`` takes ``history`` as decided, which ends with a roster."""
 
     history: Sha256
@@ -34,9 +34,9 @@ class Decided:
         return Topic(KIND, f"{self.history}/{self.custodian}")
 
     @staticmethod
-    def read(change: Bulletin) -> Decided:
+    def read(change: Bulletin) -> CommitDeclaration:
         """Does not verify signatures. Raises :class:`MalformedError`."""
-        return read_members(Decided, Fields(dict(change.body), KIND))
+        return read_members(CommitDeclaration, Fields(dict(change.body), KIND))
 
     def sign(self, custodian: Identity, roster: Roster, now: int) -> bytes:
         """A DSSE envelope."""
@@ -44,7 +44,7 @@ class Decided:
         return sign_bulletin(change, [custodian])
 
 
-def judge_decided(content: bytes, state: State) -> Effect:
+def judge_committed(content: bytes, state: LedgerState) -> Effect:
     """The rule for these changes. Readers compare the history with their own."""
-    said = Decided.read(peek_bulletin(content))
-    return Effect(said.topic, verify_custodians_word(content, KIND, said.custodian, state).digest)
+    said = CommitDeclaration.read(peek_bulletin(content))
+    return Effect(said.topic, verify_signed_declaration(content, KIND, said.custodian, state).digest)

@@ -8,10 +8,10 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, ClassVar, Final, NamedTuple
 
-from keyquorum_core.attestation.formats.jwt import Token
+from keyquorum_core.attestation.formats.jwt import WebToken
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.standing import first_named, renamed
-from keyquorum_core.changes.state import Effect, State, meaning
+from keyquorum_core.changes.state import Effect, LedgerState, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate, delegate_digest
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -151,7 +151,7 @@ class Delegation:
                 Reason.EXPIRED, f"the delegation to {self.name} has expired", next_step="Ask the team for a new one."
             )
 
-    def require_claims(self, token: Token) -> None:
+    def require_claims(self, token: WebToken) -> None:
         """``token`` is verified. Raises ``TOKEN``."""
         for name, wanted in self.claims.items():
             found = token.claims
@@ -231,12 +231,14 @@ class Delegations(OwnerValue):
     def find(self, name: str) -> Delegation | None:
         return next((each for each in self.delegations if each.name == name), None)
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         effect = OwnerValue.effect(self, change, state)
         terms = {
             delegated(self.owner, self.identity, each.digest(self.identity)): each.term for each in self.delegations
         }
-        marks: dict[Topic, str] = {topic: str(term) for topic, term in terms.items() if meaning(topic, state) != term}
+        marks: dict[Topic, str] = {
+            topic: str(term) for topic, term in terms.items() if value_of_topic(topic, state) != term
+        }
         lasting = [
             sealer(self.owner, self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions
         ]
@@ -250,7 +252,7 @@ class Delegations(OwnerValue):
         return replace(effect, marks={**effect.marks, **marks})
 
 
-def in_ledger(state: State, owner: str, identity: PublicIdentity, name: str) -> Delegation:
+def in_ledger(state: LedgerState, owner: str, identity: PublicIdentity, name: str) -> Delegation:
     """The delegation in the owner's newest list. Raises :class:`RefusedError` (``DELEGATION``)."""
     newest = state.newest(delegations_topic(owner, identity))
     found = None if newest is None else Delegations.of(newest.content).find(name)
@@ -263,7 +265,7 @@ def in_ledger(state: State, owner: str, identity: PublicIdentity, name: str) -> 
     return found
 
 
-def require_not_removed(state: State, owner: str, identity: PublicIdentity, person: Delegation) -> None:
+def require_not_removed(state: LedgerState, owner: str, identity: PublicIdentity, person: Delegation) -> None:
     """The operators' list of members still has the person whom this owner has listed. It says nothing about a name that
     it never had. Raises :class:`RefusedError` (``UNKNOWN_OWNER``)."""
     # Release 0.3 lacks this rule, and all custodians must judge alike.

@@ -14,9 +14,22 @@ from keyquorum_core.ceremony.certified import peek_plan, read_certificate, requi
 from keyquorum_core.ceremony.checks import check_present
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME
-from keyquorum_core.changes.cancellations import COMPLETED, Ending, ceremony_topic, consent_topic, require_not_cancelled
+from keyquorum_core.changes.cancellations import (
+    COMPLETED,
+    CeremonyEnding,
+    ceremony_topic,
+    consent_topic,
+    require_not_cancelled,
+)
 from keyquorum_core.changes.standing import REVOKED_POLICIES, require_roster_not_revoked, revoked_roster
-from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, require_predecessor, roster_in_force
+from keyquorum_core.changes.state import (
+    Effect,
+    LedgerState,
+    require_in_time,
+    require_predecessor,
+    roster_in_force,
+    value_of_topic,
+)
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.members import (
     KeyId,
@@ -48,8 +61,8 @@ CATALOGUE: Final = Topic("catalogue", "epochs")
 """The mark whose history names all epochs: a certificate means ``KEY/EPOCH`` there, an erasure ``KEY/EPOCH erased``."""
 
 
-def key_topic(key_id: str) -> Topic[Span]:
-    return Topic(KEY, key_id, parse=Span.parse)
+def key_topic(key_id: str) -> Topic[EpochRange]:
+    return Topic(KEY, key_id, parse=EpochRange.parse)
 
 
 def epoch_topic(key_id: str, epoch: int) -> Topic[bool]:
@@ -61,7 +74,7 @@ def epoch_topic(key_id: str, epoch: int) -> Topic[bool]:
 
 
 @dataclass(frozen=True, slots=True)
-class Span:
+class EpochRange:
     """What a certificate means in statements: the numbers of the key's ``first`` epoch in the ledger, and of this one.
     Epochs below ``first`` were made before the ledger decided. Both are 0 for a key without a certificate there."""
 
@@ -72,9 +85,9 @@ class Span:
         return f"{self.first}-{self.last}"
 
     @staticmethod
-    def parse(means: str) -> Span:
+    def parse(means: str) -> EpochRange:
         """Reads what a rule wrote, or what a quorum states."""
-        return Span(*map(int, means.split("-"))) if means else Span()
+        return EpochRange(*map(int, means.split("-"))) if means else EpochRange()
 
 
 def name_certificate(content: bytes) -> tuple[Topic, str]:
@@ -86,7 +99,7 @@ def name_certificate(content: bytes) -> tuple[Topic, str]:
     return key_topic(key_id), hashlib.sha256(payload).hexdigest()
 
 
-def judge_certificate(content: bytes, state: State) -> Effect:
+def judge_certificate(content: bytes, state: LedgerState) -> Effect:
     """The rule for epoch certificates."""
     roster = roster_in_force(state)
     # An invented quorum rule can take a second to parse, and each new custodian would have to.
@@ -101,10 +114,10 @@ def judge_certificate(content: bytes, state: State) -> Effect:
         raise RefusedError(Reason.CEREMONY, "the certificate's plan makes no epoch", actual=plan.kind)
     # Two sets that are not deciding could each certify this number.
     check_present(plan, certificate.signers)
-    require_not_cancelled(meaning(ceremony_topic(plan.ceremony_id), state))
+    require_not_cancelled(value_of_topic(ceremony_topic(plan.ceremony_id), state))
     before = state.newest(topic)
     first = plan.epoch
-    imported = meaning(old_key(plan.key_id), state)
+    imported = value_of_topic(old_key(plan.key_id), state)
     # For a new or unconfirmed key, only the signers have checked that it follows their newest epoch.
     if before is not None:
         span = topic.read(before)
@@ -116,12 +129,12 @@ def judge_certificate(content: bytes, state: State) -> Effect:
         _require_follows(plan, imported.epoch, imported.certificate)
     _require_unused(plan.ceremony_id, state)
     marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
-    return Effect(topic, certificate.digest, str(Span(first, plan.epoch)), marks)
+    return Effect(topic, certificate.digest, str(EpochRange(first, plan.epoch)), marks)
 
 
-def _require_unused(ceremony_id: str, state: State) -> None:
+def _require_unused(ceremony_id: str, state: LedgerState) -> None:
     # Custodians that have forgotten an id could sign for it again. No one could cancel that, and seeds would mix.
-    if meaning(ceremony_topic(ceremony_id), state) is Ending.COMPLETED:
+    if value_of_topic(ceremony_topic(ceremony_id), state) is CeremonyEnding.COMPLETED:
         raise StateError(Reason.STATE, "another ceremony with this id is complete", actual=ceremony_id)
 
 
@@ -170,17 +183,17 @@ class Erasure:
         return read_members(Erasure, Fields(dict(change.body), ERASURE))
 
 
-def _newest(topic: Topic, state: State) -> str:
+def _newest(topic: Topic, state: LedgerState) -> str:
     found = state.newest(topic)
     return "" if found is None else found.digest
 
 
-def _revocations(roster: str, state: State) -> tuple[str, str]:
+def _revocations(roster: str, state: LedgerState) -> tuple[str, str]:
     """Digests, not meanings: a lift restores the meaning, and must not bring earlier consents back."""
     return _newest(REVOKED_POLICIES, state), _newest(revoked_roster(roster), state)
 
 
-def erasure_of(plan: CeremonyPlan, state: State) -> Bulletin:
+def erasure_of(plan: CeremonyPlan, state: LedgerState) -> Bulletin:
     """The change for a plan to destroy an epoch. Custodians that have read the same changes get the same bytes."""
     read = _newest(Topic("policy"), state), *_revocations(plan.roster_digest, state)
     body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, *read)
@@ -201,7 +214,7 @@ def erasure_of(plan: CeremonyPlan, state: State) -> Bulletin:
     )
 
 
-def judge_erasure(content: bytes, state: State) -> Effect:
+def judge_erasure(content: bytes, state: LedgerState) -> Effect:
     """The rule for erasures."""
     roster = roster_in_force(state)
     everyone = {each.id: each.identity for each in roster.custodians}
@@ -224,8 +237,8 @@ def judge_erasure(content: bytes, state: State) -> Effect:
     if erasure.ordered_by is OrderedBy.POLICY:
         require_predecessor(change, state.newest(erasure.topic))
     require_in_time(change, state)
-    require_not_cancelled(meaning(ceremony_topic(erasure.ceremony_id), state))
-    require_not_cancelled(meaning(consent_topic(erasure.ceremony_id), state))
+    require_not_cancelled(value_of_topic(ceremony_topic(erasure.ceremony_id), state))
+    require_not_cancelled(value_of_topic(consent_topic(erasure.ceremony_id), state))
     _require_unused(erasure.ceremony_id, state)
     marks = {ceremony_topic(erasure.ceremony_id): COMPLETED, CATALOGUE: f"{erasure.topic.name} {ERASED}"}
     return Effect(erasure.topic, change.digest, ERASED, marks)

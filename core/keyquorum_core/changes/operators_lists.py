@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from keyquorum_core.changes.standing import REVOKED_POLICIES, Standing, first_named, renamed, revoked, revoked_roster
-from keyquorum_core.changes.state import InForce, State, meaning
+from keyquorum_core.changes.state import InForce, LedgerState, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
@@ -15,7 +15,7 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 
 
-def require_entries_kept(change: Bulletin, state: State) -> None:
+def require_entries_retained(change: Bulletin, state: LedgerState) -> None:
     """Raises :class:`RefusedError` (``ROLLBACK``) for a list of revocations that drops an entry of the one in force."""
     before = state.newest(Topic(REVOCATIONS.name)) if change.kind == REVOCATIONS.name else None
     if before is None:
@@ -37,7 +37,7 @@ def lists_revoking_more(newest_first: Iterable[InForce]) -> list[InForce]:
     return found
 
 
-def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:
+def derived_entries_of(change: Bulletin, state: LedgerState) -> dict[Topic, str]:
     """The marks of a valid change of the operators. A body that no custodian would accept leaves none."""
     with suppress(MalformedError):
         if change.kind == REVOCATIONS.name:
@@ -47,25 +47,27 @@ def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:
     return {}
 
 
-def _of_revocations(listed: Revocations, state: State) -> dict[Topic, str]:
+def _of_revocations(listed: Revocations, state: LedgerState) -> dict[Topic, str]:
     marks: dict[Topic, str] = {}
     topics = {"owner": revoked, "roster": revoked_roster}
     for standing, entries in ((Standing.REVOKED, listed.revoked), (Standing.LIFTED, listed.lifted)):
         for mark in (topics[target](subject) for target, subject in entries if target in topics):
-            if (meaning(mark, state) or Standing.LIFTED) is not standing:
+            if (value_of_topic(mark, state) or Standing.LIFTED) is not standing:
                 marks[mark] = str(standing)
     policies = "".join(sorted(subject for target, subject in listed.revoked if target == "policy"))
-    if (digest := policies and hashlib.sha256(policies.encode()).hexdigest()) != meaning(REVOKED_POLICIES, state):
+    if (digest := policies and hashlib.sha256(policies.encode()).hexdigest()) != value_of_topic(
+        REVOKED_POLICIES, state
+    ):
         marks[REVOKED_POLICIES] = digest
     return marks
 
 
-def _of_members(change: Bulletin, state: State) -> dict[Topic, str]:
+def _of_members(change: Bulletin, state: LedgerState) -> dict[Topic, str]:
     marks = {}
     for name, request in sorted(listed_owners(change.body)):
-        first = meaning(first_named(name), state)
+        first = value_of_topic(first_named(name), state)
         if not first:
             marks[first_named(name)] = request
-        elif request != (meaning(renamed(name), state) or first):
+        elif request != (value_of_topic(renamed(name), state) or first):
             marks[renamed(name)] = request
     return marks

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final, Self, cast
 
-from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor
+from keyquorum_core.changes.state import Effect, LedgerState, require_in_time, require_predecessor
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
@@ -104,7 +104,7 @@ class OwnerValue:
         cached = _value_of if len(content) <= _SMALL else _large_value_of
         return cast(Self, cached(cls.KIND, cls.read, content))
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         """Raises :class:`RefusedError` if the change is void."""
         before = state.newest(self.topic)
         require_predecessor(change, before)

@@ -13,7 +13,7 @@ from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger, require_not_removed, undated
 from keyquorum_core.changes.epochs import epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
-from keyquorum_core.changes.state import Effect, State, meaning, require_in_time, roster_in_force
+from keyquorum_core.changes.state import Effect, LedgerState, require_in_time, roster_in_force, value_of_topic
 from keyquorum_core.changes.topics import Topic, number
 from keyquorum_core.changes.transfers import require_in_control, retired
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
@@ -212,7 +212,7 @@ class DataSetValue(OwnerValue):
     def ids(self) -> set[str]:
         return {each.id for each in self.grants}
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         named = state.newest(self.topic)
         digest_before = self.topic.read(named)
         if self.delegate is not None:
@@ -237,7 +237,7 @@ class DataSetValue(OwnerValue):
         for time, to in sorted((max(e.issued_at, change.issued_at), e.to) for e in self.grants if e not in inherited):
             mark = granted(self.identity, self.digest, to)
             # Clients find the list by this mark's change. With a late date, a giver could keep it at a decoy.
-            marks[mark] = str(max(time, meaning(mark, state)))
+            marks[mark] = str(max(time, value_of_topic(mark, state)))
         if self.signer is not None:
             # The ledger has no grants, so the gate compares their signers with this mark.
             for each in self.grants:
@@ -245,7 +245,7 @@ class DataSetValue(OwnerValue):
                     marks[listed_by(self.identity, each.id)] = self.signer.fingerprint
         return Effect(self.topic, change.digest, self.digest, marks)
 
-    def _inherited(self, state: State) -> set[ListedGrant]:
+    def _inherited(self, state: LedgerState) -> set[ListedGrant]:
         if (named := state.newest(self.topic)) is None:
             return set()
         before = self.of(named.content)
@@ -287,9 +287,9 @@ class ServiceValue(OwnerValue):
     def ids(self) -> set[str]:
         return {each.id for each in self.services}
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         # The coordinator could keep a list, and enter it after the name was revoked.
-        if self.after != meaning(self.cleared, state):
+        if self.after != value_of_topic(self.cleared, state):
             raise RefusedError(Reason.REVOKED, f"service {self.name} was revoked after this list was signed")
         if self.signer is not None:
             named = state.newest(self.topic)
@@ -313,7 +313,7 @@ class CipherValue(OwnerValue):
     def topic(self) -> Topic:
         return cipher_topic(self.identity, self.owner, self.key_id, self.name)
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         return Effect(self.topic, OwnerValue.effect(self, change, state).digest, str(self.oldest))
 
 
@@ -330,13 +330,13 @@ class Withdrawal(OwnerValue):
     nonce: Annotated[str, optional(_ID, "")] = ""
     """The ledger takes each change only once, and a name can be revoked twice in one second."""
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         """A withdrawal needs no predecessor and never expires, so its owner needs nothing from the coordinator."""
         ids, marks, named = set(self.ends), dict[Topic, str](), (self.identity, self.owner, self.service)
         if self.service:
             marks[withdrawn(*named)] = ""
         if self.service and not self.spares_listed:
-            before, listed = meaning(cleared(*named), state), state.newest(service_topic(*named))
+            before, listed = value_of_topic(cleared(*named), state), state.newest(service_topic(*named))
             # With only the last digest, a continuation could move a revocation in front of the one that a list names.
             marks[cleared(*named)] = H("keyquorum/v1/cleared", before.encode(), change.digest.encode()).hex()
             if (
@@ -360,7 +360,7 @@ class JobCancellation(OwnerValue):
     def topic(self) -> Topic:
         return cancelled_job(self.identity, self.job)
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         """It needs no predecessor, and never expires."""
         # Release 0.3 takes it for a void document of the operators.
         if not roster_in_force(state).is_at_least("0.4"):
@@ -390,7 +390,7 @@ class Notice(OwnerValue):
     def topic(self) -> Topic[bool]:
         return epoch_topic(self.notice.key_id, self.notice.epoch)
 
-    def effect(self, change: Bulletin, state: State) -> Effect:
+    def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         if self.delegate is not None and self.notice.change == REGISTER:
             # The ledger cannot judge a token. This notice only keeps an epoch, which anyone can do under its own name.
             in_ledger(state, self.owner, self.identity, self.delegate.name).require_key(self.notice.key_id)
@@ -402,12 +402,12 @@ class Notice(OwnerValue):
             if not self.notice.files and (found.names or found.classifications):
                 raise RefusedError(Reason.DELEGATION, "a member with only some of the data must name the files")
         # The owner would rely on an epoch that custodians are about to erase.
-        if meaning(self.topic, state):
+        if value_of_topic(self.topic, state):
             raise too_late(self.notice)
         require_in_time(change, state)
         return Effect(self.topic, change.digest, marks=self._slot_marks(change.digest, state))
 
-    def _slot_marks(self, digest: str, state: State) -> dict[Topic, str]:
+    def _slot_marks(self, digest: str, state: LedgerState) -> dict[Topic, str]:
         notice, marks = self.notice, dict[Topic, str]()
         # A member could give up all small secrets of its team.
         if notice.waits and self.delegate is not None:
@@ -430,22 +430,22 @@ class Notice(OwnerValue):
         if notice.waits:
             # A thief of the owner's key could have the epoch erased before anyone notices.
             return marks | waiting.begin(digest, self.identity.fingerprint)
-        return marks | self._kept_marks(state)
+        return marks | self._retained_entries(state)
 
-    def end_period(self, state: State) -> dict[Topic, str] | None:
+    def end_period(self, state: LedgerState) -> dict[Topic, str] | None:
         """The marks of a release whose waiting period is over, or None if it can no longer take effect."""
         # A thief of the old key could give up the small secrets that now belong to the heir.
         if state.newest(retired(self.identity.fingerprint)) is not None:  # check
             return None
-        return self._kept_marks(state)
+        return self._retained_entries(state)
 
-    def _kept_marks(self, state: State) -> dict[Topic, str]:
+    def _retained_entries(self, state: LedgerState) -> dict[Topic, str]:
         """The marks that this notice sets when it takes effect."""
         notice = self.notice
         marks: dict[Topic, str] = {}
         for file_id in notice.slot_files:
             mark = kept(self.identity, self.owner, notice.key_id, notice.epoch, file_id)
-            current = meaning(mark, state)
+            current = value_of_topic(mark, state)
             # Notices can enter in any order. The mark must mean the one that custodians count.
             if NoticeVersion(notice.number, notice.change) > current:
                 # Anyone can sign as a delegate. With a date in the future, its mark would outlast the owner's notices.
@@ -457,7 +457,7 @@ class Notice(OwnerValue):
         return marks
 
 
-def _storing(value: OwnerValue, delegate: Delegate, state: State) -> Delegation:
+def _storing(value: OwnerValue, delegate: Delegate, state: LedgerState) -> Delegation:
     """The delegation that lets this person change what the owner stores. Workloads have none."""
     found = in_ledger(state, value.owner, value.identity, delegate.name)
     # Anyone can sign a change that names a member.
@@ -507,7 +507,7 @@ def open_owners(content: bytes) -> tuple[Bulletin, OwnerValue]:
     return change, value
 
 
-def judge_owners(content: bytes, state: State) -> Effect:
+def judge_owners(content: bytes, state: LedgerState) -> Effect:
     """The rule for owners' changes."""
     change, value = open_owners(content)
     require_in_control(value.identity, value.signer or value.identity, state)

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from keyquorum_core.changes.epochs import ERASED
-from keyquorum_core.changes.statement import Statement, TopicState
+from keyquorum_core.changes.statement import LedgerStatement, TopicState
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 
@@ -27,7 +27,7 @@ def same_committee(then: Roster, present: Roster) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class ClaimedEpoch:
+class UnverifiedEpoch:
     """An epoch, and the ``digest`` of the certificate that the coordinator sent for it.
 
     The methods take the current statements of the present roster's custodians. The question must have the digest in
@@ -47,20 +47,20 @@ class ClaimedEpoch:
         """What a custodian that has this certificate states in ``keys``."""
         return f"{self.epoch}/{self.digest}"
 
-    def is_decided(self, statements: Mapping[str, Statement], quorum: Quorum) -> bool:
+    def is_committed(self, statements: Mapping[str, LedgerStatement], quorum: Quorum) -> bool:
         """Whether the certificate is a valid change in the decided part of the ledger."""
         return quorum.is_qualified([name for name, each in statements.items() if self.digest in each.decided])
 
-    def is_uncontested(self, statements: Mapping[str, Statement], quorum: Quorum) -> bool:
+    def is_uncontested(self, statements: Mapping[str, LedgerStatement], quorum: Quorum) -> bool:
         """Whether the epoch is older than the ledger's say, and each member of a quorum has this certificate or none.
         Custodians that joined later never had the epoch, and cannot object."""
         agreeing = [name for name, each in statements.items() if each.keys.get(self.name) in ("", self.held)]
         return quorum.is_qualified(agreeing)
 
-    def was_erased(self, statement: Statement) -> bool:
+    def was_erased(self, statement: LedgerStatement) -> bool:
         """Whether a custodian knows this older epoch as erased. The ledger has no erasure from before its say."""
         return statement.keys.get(self.name) == self.held and self.name not in statement.holds
 
-    def holders(self, statements: Mapping[str, Statement]) -> set[str]:
+    def holders(self, statements: Mapping[str, LedgerStatement]) -> set[str]:
         """The custodians that have this certificate of an epoch that is older than the ledger's say."""
         return {name for name, each in statements.items() if each.keys.get(self.name) == self.held}

@@ -12,12 +12,12 @@ from typing import Final
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import cancellations, decided, epochs, handover, operators_lists, owners, transfers, waiting
-from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
+from keyquorum_core.changes.state import Effect, LedgerState, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic, document_topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.legacy import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import (
     CHANGE_TYPE,
@@ -59,13 +59,15 @@ def name_of(content: bytes) -> Named:
     return _rule(content).name(content)
 
 
-def leaf_of(content: bytes, now: int) -> Change:
+def ledger_entry_of(content: bytes, now: int) -> ChangeEntry:
     """The leaf that enters a document. Raises :class:`MalformedError`."""
     topic = name_of(content).topic
-    return Change(kind=topic.kind, topic_sha256=topic.tag, content_sha256=hashlib.sha256(content).hexdigest(), time=now)
+    return ChangeEntry(
+        kind=topic.kind, topic_sha256=topic.tag, content_sha256=hashlib.sha256(content).hexdigest(), time=now
+    )
 
 
-def judge(leaf: Change, content: bytes, state: State) -> Effect:
+def judge(leaf: ChangeEntry, content: bytes, state: LedgerState) -> Effect:
     """What this change does. ``content`` has the digest in the leaf, and ``state.time`` includes the leaf's time.
 
     Raises a :class:`KeyquorumError` with the reason if the change is void.
@@ -77,7 +79,9 @@ def judge(leaf: Change, content: bytes, state: State) -> Effect:
     return effect
 
 
-def effect_of(leaf: Change, content: bytes, state: State, has_change: Callable[[str], bool]) -> Effect | KeyquorumError:
+def effect_of(
+    leaf: ChangeEntry, content: bytes, state: LedgerState, has_change: Callable[[str], bool]
+) -> Effect | KeyquorumError:
     """One step through a ledger, which custodians and the coordinator both take: what this change does, or why it is
     void. ``has_change`` says whether an earlier valid change has this digest. Raises only ``STORAGE``."""
     try:
@@ -99,7 +103,7 @@ def _name_roster(content: bytes) -> Named:
     return Named(ROSTER, peek_roster(content).digest)
 
 
-def _judge_roster(content: bytes, state: State) -> Effect:
+def _judge_roster(content: bytes, state: LedgerState) -> Effect:
     if state.roster is not None:
         # An invented quorum rule can take a second to parse, and each new custodian would have to.
         require_consent(content, state.roster)
@@ -140,17 +144,17 @@ def _name_bulletin(content: bytes) -> Named:
     if change.kind == handover.KIND:
         return Named(handover.topic_of(change), change.digest)
     if change.kind == transfers.KIND:
-        return Named(transfers.Transfer.read(change).topic, change.digest)
+        return Named(transfers.OwnerTransfer.read(change).topic, change.digest)
     if change.kind == transfers.ACCEPTANCE:
         return Named(transfers.Acceptance.read(change).topic, change.digest)
     if change.kind == waiting.KIND:
         return Named(waiting.Waited.read(change).topic, change.digest)
     if change.kind == decided.KIND:
-        return Named(decided.Decided.read(change).topic, change.digest)
+        return Named(decided.CommitDeclaration.read(change).topic, change.digest)
     return Named(operators_topic(change), change.digest)
 
 
-def _judge_bulletin(content: bytes, state: State) -> Effect:
+def _judge_bulletin(content: bytes, state: LedgerState) -> Effect:
     change = peek_bulletin(content)
     # A pilot cluster can have the same name, operators and owners.
     if change.cluster_id != state.cluster_id:
@@ -176,11 +180,11 @@ def _judge_bulletin(content: bytes, state: State) -> Effect:
     if change.kind == waiting.KIND:
         return waiting.judge_waited(content, state, WHEN_OVER)
     if change.kind == decided.KIND:
-        return decided.judge_decided(content, state)
+        return decided.judge_committed(content, state)
     return _judge_operators(content, change, state)
 
 
-def _judge_operators(content: bytes, change: Bulletin, state: State) -> Effect:
+def _judge_operators(content: bytes, change: Bulletin, state: LedgerState) -> Effect:
     # These topics have documents and rules of their own.
     if change.kind in _RESERVED:
         raise RefusedError(Reason.BULLETIN, f"a {change.kind} is not a bulletin")
@@ -191,8 +195,8 @@ def _judge_operators(content: bytes, change: Bulletin, state: State) -> Effect:
     )
     require_predecessor(change, state.newest(topic))
     require_in_time(change, state)
-    operators_lists.require_entries_kept(change, state)
-    return Effect(topic, change.digest, str(change.version), operators_lists.marks_of(change, state))
+    operators_lists.require_entries_retained(change, state)
+    return Effect(topic, change.digest, str(change.version), operators_lists.derived_entries_of(change, state))
 
 
 # -- the table ---------------------------------------------------------------------------------------------------------
@@ -201,7 +205,7 @@ def _judge_operators(content: bytes, change: Bulletin, state: State) -> Effect:
 @dataclass(frozen=True, slots=True)
 class _Rule:
     name: Callable[[bytes], Named]
-    judge: Callable[[bytes, State], Effect]
+    judge: Callable[[bytes, LedgerState], Effect]
 
 
 _RULES: Final = {

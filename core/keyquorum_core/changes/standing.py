@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
-from keyquorum_core.changes.state import State, meaning, roster_in_force
+from keyquorum_core.changes.state import LedgerState, roster_in_force, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 
@@ -42,16 +42,16 @@ def renamed(name: str) -> Topic[str]:
     return Topic("renamed", name)
 
 
-def require_not_revoked(fingerprint: str, state: State) -> None:
+def require_not_revoked(fingerprint: str, state: LedgerState) -> None:
     """Raises :class:`RefusedError` (``REVOKED``)."""
     # Someone who has left, or a thief, still has the owner's key.
-    if meaning(revoked(fingerprint), state) is Standing.REVOKED:
+    if value_of_topic(revoked(fingerprint), state) is Standing.REVOKED:
         raise RefusedError(Reason.REVOKED, "the operators revoked this owner", actual=fingerprint)
 
 
-def require_roster_not_revoked(state: State) -> None:
+def require_roster_not_revoked(state: LedgerState) -> None:
     """Raises :class:`RefusedError` (``REVOKED``) if the ledger's newest roster is revoked."""
     digest = roster_in_force(state).digest
     # The coordinator could keep what its custodians have signed, and withhold the next roster.
-    if meaning(revoked_roster(digest), state) is Standing.REVOKED:
+    if value_of_topic(revoked_roster(digest), state) is Standing.REVOKED:
         raise RefusedError(Reason.REVOKED, "the operators revoked the ledger's roster", actual=digest)

@@ -48,7 +48,7 @@ class InForce:
         return self.load()
 
 
-class State(Protocol):
+class LedgerState(Protocol):
     """The ledger up to one leaf. It has no clock and no settings, so all honest custodians judge alike."""
 
     @property
@@ -65,19 +65,19 @@ class State(Protocol):
     def newest(self, topic: Topic) -> InForce | None: ...
 
 
-def meaning(topic: Topic[T], state: State) -> T:
+def value_of_topic(topic: Topic[T], state: LedgerState) -> T:
     """The topic's newest value."""
     return topic.read(state.newest(topic))
 
 
-def roster_in_force(state: State) -> Roster:
+def roster_in_force(state: LedgerState) -> Roster:
     """Raises :class:`RefusedError` (``ROSTER``) while the ledger has no roster."""
     if state.roster is None:
         raise RefusedError(Reason.ROSTER, "the ledger has no roster yet")
     return state.roster
 
 
-def verify_custodians_word(content: bytes, kind: str, fingerprint: str, state: State) -> Bulletin:
+def verify_signed_declaration(content: bytes, kind: str, fingerprint: str, state: LedgerState) -> Bulletin:
     """A small change that this custodian of the ledger's newest roster has signed. Raises ``TOO_LARGE``, ``ROSTER``,
     and as :func:`verify_bulletin`."""
     if len(content) > _MAX_WORD:
@@ -105,7 +105,7 @@ def require_predecessor(change: Bulletin, before: InForce | None) -> None:
         )
 
 
-def require_in_time(change: Bulletin, state: State) -> None:
+def require_in_time(change: Bulletin, state: LedgerState) -> None:
     """Raises :class:`RefusedError` (``EXPIRED``) if the change's last moment has passed."""
     # Otherwise a coordinator could keep a change that was reported as failed, and enter it later.
     if change.last_moment and state.time > change.last_moment:

@@ -87,7 +87,7 @@ class TopicState:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Statement(JsonRecord, SignedRecord):
+class LedgerStatement(JsonRecord, SignedRecord):
     """One custodian's answer to a :class:`Question`. Times are in unix seconds."""
 
     NAME: ClassVar[str] = "custodian's statement"
@@ -103,7 +103,7 @@ class Statement(JsonRecord, SignedRecord):
     """The digest of the newest roster that it has read in the ledger."""
     size: Count
     """The number of leaves that it has read."""
-    decided_size: Count
+    committed_size: Count
     time: Time
     """By its own clock."""
     decided_at: Time
@@ -159,7 +159,7 @@ class Statement(JsonRecord, SignedRecord):
     """If it was asked for: the digest of its verdicts on what it would release (docs/spec/outlook.md)."""
 
     @classmethod
-    def parse(cls, data: bytes) -> Statement:
+    def parse(cls, data: bytes) -> LedgerStatement:
         """Custodians that agree mostly sign the same bytes, which are then read once."""
         return (_read_once if len(data) <= _SHORT else _read)(data)
 
@@ -173,8 +173,8 @@ class Statement(JsonRecord, SignedRecord):
         return next(each for each in self.topics if each.tag == tag)
 
 
-def _read(data: bytes) -> Statement:
-    return super(Statement, Statement).parse(data)
+def _read(data: bytes) -> LedgerStatement:
+    return super(LedgerStatement, LedgerStatement).parse(data)
 
 
 _SHORT: Final = 64 << 10

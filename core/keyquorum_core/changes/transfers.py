@@ -25,11 +25,11 @@ from keyquorum_core.changes.standing import (
 from keyquorum_core.changes.state import (
     Effect,
     InForce,
-    State,
-    meaning,
+    LedgerState,
     require_in_time,
     require_predecessor,
     roster_in_force,
+    value_of_topic,
 )
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
@@ -41,7 +41,7 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bu
 from keyquorum_core.operators.roster import Roster
 
 if TYPE_CHECKING:
-    from keyquorum_core.changes.agreement import Stated
+    from keyquorum_core.changes.agreement import StatedChange
 
 KIND: Final = "transfer"
 ACCEPTANCE: Final = "acceptance"
@@ -66,9 +66,9 @@ def acceptance_topic(digest: str) -> Topic:
 
 
 @lru_cache(maxsize=256)  # each release asks about its owner
-def retired(fingerprint: str) -> Topic[Step | None]:
+def retired(fingerprint: str) -> Topic[CompletedTransfer | None]:
     """The mark of an identity whose transfer has taken effect."""
-    return Topic("retired", fingerprint, parse=Step.parse)
+    return Topic("retired", fingerprint, parse=CompletedTransfer.parse)
 
 
 @lru_cache(maxsize=256)
@@ -77,7 +77,7 @@ def transferred(name: str) -> Topic[str]:
     return Topic("transferred", name)
 
 
-class Chain(NamedTuple):
+class TransferChain(NamedTuple):
     """The fingerprints at which a chain of transfers began and ended."""
 
     first: str = ""
@@ -87,14 +87,14 @@ class Chain(NamedTuple):
         return f"{self.first} {self.last}"
 
     @staticmethod
-    def parse(text: str) -> Chain:
+    def parse(text: str) -> TransferChain:
         first, _, last = text.partition(" ")
-        return Chain(first, last)
+        return TransferChain(first, last)
 
 
-def displaced(fingerprint: str) -> Topic[Chain]:
+def displaced(fingerprint: str) -> Topic[TransferChain]:
     """The mark of the chain that this identity's own has replaced in the mark :func:`transferred`, as it was then."""
-    return Topic("displaced", fingerprint, parse=Chain.parse)
+    return Topic("displaced", fingerprint, parse=TransferChain.parse)
 
 
 def recovered(name: str) -> Topic:
@@ -102,13 +102,13 @@ def recovered(name: str) -> Topic:
     return Topic("recovered", name)
 
 
-def heirs_name(fingerprint: str) -> Topic[str]:
+def new_owners_name(fingerprint: str) -> Topic[str]:
     """The mark that means the own name under which this identity has inherited. No transfer gives it another one."""
     return Topic("heir", fingerprint)
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class CompletedTransfer:
     """A transfer that has taken effect. ``owner`` was the name of the retired identity."""
 
     owner: str
@@ -120,20 +120,20 @@ class Step:
         return f"{self.owner} {self.heir} {self.heir_fingerprint} {'operators' if self.by_operators else 'owner'}"
 
     @staticmethod
-    def parse(text: str) -> Step | None:
+    def parse(text: str) -> CompletedTransfer | None:
         if not text:
             return None
         owner, heir, fingerprint, by = text.split()
-        return Step(owner, heir, fingerprint, by == "operators")
+        return CompletedTransfer(owner, heir, fingerprint, by == "operators")
 
 
 def _value(topic: Topic[_T]) -> Walk[_T]:
     return topic.parse((yield topic))
 
 
-def walk_steps(fingerprint: str) -> Walk[list[Step]]:
+def walk_steps(fingerprint: str) -> Walk[list[CompletedTransfer]]:
     """The transfers that lead from this identity to the one that acts for it now. Raises ``STATE``."""
-    steps: list[Step] = []
+    steps: list[CompletedTransfer] = []
     seen = {fingerprint}
     while step := (yield from _value(retired(fingerprint))):
         # One ledger has no heir with two names and no circle, but a custodian can also keep marks from a lost one.
@@ -171,19 +171,19 @@ def walk_holders(name: str, heir: str = "", *, of_any_heir: bool = False) -> Wal
     return [[each for each in reversed(chain[:-1]) if each in holders] for chain in found]
 
 
-def walk_givers(name: str, heir: str) -> Walk[list[str]]:
+def walk_previous_owners(name: str, heir: str) -> Walk[list[str]]:
     """The fingerprints before ``heir`` in the chains of this name. Use them only to restrict, because some may have
     lost the name before they were retired. Raises ``STATE``."""
-    givers = list[str]()
+    previous_owners = list[str]()
     for holders in filter(None, (yield from walk_holders(name, of_any_heir=True))):
         steps = yield from walk_steps(holders[-1])
         chain = [holders[-1], *(each.heir_fingerprint for each in steps)]
         if heir in chain:
-            givers += chain[: chain.index(heir)]
-    return list(dict.fromkeys(givers))
+            previous_owners += chain[: chain.index(heir)]
+    return list(dict.fromkeys(previous_owners))
 
 
-def walk_inheritance(name: str, fingerprint: str) -> Walk[list[Step]]:
+def walk_inheritance(name: str, fingerprint: str) -> Walk[list[CompletedTransfer]]:
     """The transfers that pass on what this identity has signed under this name. There are none unless it had the name
     when it was retired. Raises ``STATE``."""
     steps = yield from walk_steps(fingerprint)
@@ -207,17 +207,17 @@ def follow(walk: Walk[_T], look_up: Callable[[Topic], InForce | None]) -> _T:
         return cast("_T", end.value)
 
 
-async def follow_stated(walk: Walk[_T], meaning: Callable[[Topic], Awaitable[str]]) -> _T:
+async def follow_stated(walk: Walk[_T], value_of_topic: Callable[[Topic], Awaitable[str]]) -> _T:
     """The result of a walk through what a quorum states."""
     try:
         topic = next(walk)
         while True:
-            topic = walk.send(await meaning(topic))
+            topic = walk.send(await value_of_topic(topic))
     except StopIteration as end:
         return cast("_T", end.value)
 
 
-def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[Step, InForce]]:
+def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[CompletedTransfer, InForce]]:
     """The result of :func:`walk_steps` in a ledger, each step with its mark."""
     marks: list[InForce] = []
 
@@ -230,7 +230,7 @@ def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> 
     return list(zip(steps, marks, strict=True))
 
 
-def retired_error(step: Step) -> RefusedError:
+def retired_error(step: CompletedTransfer) -> RefusedError:
     return RefusedError(
         Reason.UNKNOWN_OWNER,
         f"this identity of {step.owner} is retired: its name was transferred to {step.heir}",
@@ -239,7 +239,7 @@ def retired_error(step: Step) -> RefusedError:
     )
 
 
-def require_in_control(identity: PublicIdentity, signer: PublicIdentity, state: State) -> None:
+def require_in_control(identity: PublicIdentity, signer: PublicIdentity, state: LedgerState) -> None:
     """Raises :class:`RefusedError` (``UNKNOWN_OWNER``, ``REVOKED``) unless ``signer`` may change the topics of
     ``identity``."""
     steps = steps_from(identity.fingerprint, state.newest)
@@ -253,7 +253,7 @@ def require_in_control(identity: PublicIdentity, signer: PublicIdentity, state: 
 
 
 @dataclass(frozen=True, slots=True)
-class Transfer:
+class OwnerTransfer:
     """``identity``, which has the name ``owner``, retires in favour of an heir. Without an heir, this only cancels the
     transfer that waits. Raises :class:`MalformedError` for invalid values."""
 
@@ -277,18 +277,18 @@ class Transfer:
         return transfer_topic(self.identity.fingerprint)
 
     @property
-    def step(self) -> Step:
-        return Step(self.owner, self.heir, self.heir_fingerprint, self.by_operators)
+    def step(self) -> CompletedTransfer:
+        return CompletedTransfer(self.owner, self.heir, self.heir_fingerprint, self.by_operators)
 
     @property
     def names(self) -> dict[str, str]:
         """The own names of the identity that retires and of the heir, by fingerprint. A cancellation has none."""
         return {self.identity.fingerprint: self.owner, self.heir_fingerprint: self.heir} if self.heir else {}
 
-    def require_names(self, look_up: Callable[[Topic], InForce | Stated | None]) -> None:
+    def require_names(self, look_up: Callable[[Topic], InForce | StatedChange | None]) -> None:
         """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) if one of the two has inherited under another name."""
         for fingerprint, name in self.names.items():
-            inherited_as = heirs_name(fingerprint).read(look_up(heirs_name(fingerprint)))
+            inherited_as = new_owners_name(fingerprint).read(look_up(new_owners_name(fingerprint)))
             # An heir could lose its name, join under another, and take the first from its next owner by a transfer.
             if inherited_as not in ("", name):
                 raise RefusedError(
@@ -299,9 +299,9 @@ class Transfer:
                 )
 
     @staticmethod
-    def read(change: Bulletin) -> Transfer:
+    def read(change: Bulletin) -> OwnerTransfer:
         """Does not verify signatures. Raises :class:`MalformedError`."""
-        return read_members(Transfer, Fields(dict(change.body), KIND))
+        return read_members(OwnerTransfer, Fields(dict(change.body), KIND))
 
     def change(self, roster: Roster, now: int, replaces: str = "", last_moment: int = 0) -> Bulletin:
         """The change to sign. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
@@ -317,11 +317,11 @@ class Transfer:
         return f"{by} transfer of {giver} to {self.heir} ({self.heir_fingerprint[:16]})"
 
 
-def open_transfer(content: bytes, roster: Roster) -> tuple[Bulletin, Transfer]:
+def open_transfer(content: bytes, roster: Roster) -> tuple[Bulletin, OwnerTransfer]:
     """Raises :class:`MalformedError` and ``SIGNATURE…``."""
     if len(content) > _MAX_ENVELOPE:
         raise MalformedError(Reason.TOO_LARGE, "the transfer is too large", expected=f"at most {_MAX_ENVELOPE} bytes")
-    found = Transfer.read(peek_bulletin(content))
+    found = OwnerTransfer.read(peek_bulletin(content))
     signers, threshold = {found.owner: found.identity}, 1
     if found.by_operators:
         signers, threshold = dict(roster.operator_identities()), roster.operator_threshold
@@ -329,12 +329,12 @@ def open_transfer(content: bytes, roster: Roster) -> tuple[Bulletin, Transfer]:
     return verify_bulletin(content, KIND, signers, threshold, cluster=roster.cluster), found
 
 
-def judge_transfer(content: bytes, state: State) -> Effect:
+def judge_transfer(content: bytes, state: LedgerState) -> Effect:
     """The rule for transfers."""
     change, found = open_transfer(content, roster_in_force(state))
     own, before = found.identity.fingerprint, state.newest(found.topic)
     # An identity has one heir, for good.
-    if step := meaning(retired(own), state):
+    if step := value_of_topic(retired(own), state):
         raise retired_error(step)
     if not found.by_operators:
         # A thief could undo the operators' transfer, or make one of its own.
@@ -347,7 +347,7 @@ def judge_transfer(content: bytes, state: State) -> Effect:
     require_in_time(change, state)
     # The data would go to a key that is stolen, or that no longer counts.
     require_not_revoked(found.heir_fingerprint, state)
-    if step := meaning(retired(found.heir_fingerprint), state):
+    if step := value_of_topic(retired(found.heir_fingerprint), state):
         raise retired_error(step)
     found.require_names(state.newest)
     signed_for = (found.heir_fingerprint,) if found.by_operators else (found.heir_fingerprint, own)
@@ -394,14 +394,14 @@ def open_acceptance(content: bytes, roster: Roster) -> tuple[Bulletin, Acceptanc
     return verify_bulletin(content, ACCEPTANCE, {found.owner: found.identity}, 1, cluster=roster.cluster), found
 
 
-def judge_acceptance(content: bytes, state: State) -> Effect:
+def judge_acceptance(content: bytes, state: LedgerState) -> Effect:
     """The rule for acceptances."""
     change, found = open_acceptance(content, roster_in_force(state))
     mark = waiting.waiting(found.transfer, state)
     # A revoked heir has no say: its revocation has cancelled the transfer.
     if mark is None or (waits := peek_bulletin(mark.content)).kind != KIND:
         raise StateError(Reason.STATE, "no such transfer waits", actual=found.transfer)
-    offered = Transfer.read(waits)
+    offered = OwnerTransfer.read(waits)
     # The giver could accept with keys of its own.
     if (found.owner, found.identity.fingerprint) != (offered.heir, offered.heir_fingerprint):
         raise RefusedError(Reason.UNKNOWN_OWNER, "only the new owner can accept a transfer", expected=offered.heir)
@@ -415,7 +415,7 @@ def require_accepted(transfer: Bulletin, look_up: Callable[[Topic], InForce | No
         raise StateError(Reason.STATE, "the new owner must accept it first", actual=transfer.digest)
 
 
-def end_period(change: Bulletin, state: State) -> dict[Topic, str] | None:
+def end_period(change: Bulletin, state: LedgerState) -> dict[Topic, str] | None:
     """As :func:`take_effect`, but None if the transfer's signers could no longer order it."""
     marks, began = take_effect(change, state), waiting.waiting(change.digest, state)
     if began is None:
@@ -423,22 +423,22 @@ def end_period(change: Bulletin, state: State) -> dict[Topic, str] | None:
     try:
         # The coordinator could keep the custodians' words until the operators who have signed are replaced.
         open_transfer(began.content, roster_in_force(state))
-        if Transfer.read(change).by_operators:
+        if OwnerTransfer.read(change).by_operators:
             require_roster_not_revoked(state)
     except RefusedError:
         return None
     lift = state.newest(revoked_roster(roster_in_force(state).digest))
     # It could also keep them until the roster's revocation is lifted.
-    if Transfer.read(change).by_operators and lift is not None and lift.index > began.index:  # check
+    if OwnerTransfer.read(change).by_operators and lift is not None and lift.index > began.index:  # check
         return None
     return marks
 
 
-def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
+def take_effect(change: Bulletin, state: LedgerState) -> dict[Topic, str] | None:
     """The marks of a transfer whose waiting period is over. Raises as :func:`require_accepted`."""
     # An owner could name any other one as its heir, so that its grants and services outlast its own revocation.
     require_accepted(change, state.newest)
-    found = Transfer.read(change)
+    found = OwnerTransfer.read(change)
     own = found.identity.fingerprint
     # Two owners could name each other at the same time.
     if state.newest(retired(found.heir_fingerprint)) is not None:  # check
@@ -454,8 +454,8 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     if is_given and found.heir != found.owner:  # check
         return None
     marks: dict[Topic, str] = {retired(own): str(found.step)}
-    marks[heirs_name(found.heir_fingerprint)] = found.heir
-    first = meaning(transferred(found.owner), state)
+    marks[new_owners_name(found.heir_fingerprint)] = found.heir
+    first = value_of_topic(transferred(found.owner), state)
     steps = steps_from(first, state.newest) if first else []
     # A second transfer must not hide that operators ordered an earlier one.
     if all(step.heir_fingerprint != own for step, _ in steps):
@@ -465,22 +465,22 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
         marks[transferred(found.owner)] = own
         # The grants and services of the earlier chain go on, so their heir must be able to find them.
         if first:
-            marks[displaced(own)] = str(Chain(first, steps[-1][0].heir_fingerprint))
+            marks[displaced(own)] = str(TransferChain(first, steps[-1][0].heir_fingerprint))
     if found.by_operators:
         marks[recovered(found.owner)] = ""
     return marks
 
 
-def _is_overtaken(transfer: Transfer, began: int, first: str, state: State) -> bool:
+def _is_overtaken(transfer: OwnerTransfer, began: int, first: str, state: LedgerState) -> bool:
     """Whether the chain from ``first``, or one that it has displaced, has a transfer that began later and ends at
     another heir."""
     until = ""
     while first:
-        *givers, last = first, *(step.heir_fingerprint for step, _ in steps_from(first, state.newest))
+        *previous_owners, last = first, *(step.heir_fingerprint for step, _ in steps_from(first, state.newest))
         # An heir that has lost the name could cancel its transfers with one of its own name.
-        holders = givers[: givers.index(until)] if until in givers else givers
+        holders = previous_owners[: previous_owners.index(until)] if until in previous_owners else previous_owners
         signed = filter(None, (state.newest(transfer_topic(each)) for each in holders))
         if last != transfer.heir_fingerprint and any(each.index > began for each in signed):
             return True
-        first, until = meaning(displaced(first), state)
+        first, until = value_of_topic(displaced(first), state)
     return False

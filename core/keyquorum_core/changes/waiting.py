@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from keyquorum_core.changes.standing import revoked
-from keyquorum_core.changes.state import Effect, InForce, State, roster_in_force, verify_custodians_word
+from keyquorum_core.changes.state import Effect, InForce, LedgerState, roster_in_force, verify_signed_declaration
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import Sha256, check_members, read_members, write_members
@@ -26,7 +26,7 @@ OVER: Final = "over"
 CANCELLED: Final = "cancelled"
 _WAITING: Final = "waiting"
 
-Ending = Callable[[Bulletin, State], Mapping[Topic, str] | None]
+Ending = Callable[[Bulletin, LedgerState], Mapping[Topic, str] | None]
 """Returns the marks that a change sets when its period is over, or None if it can no longer take effect. Raises
 an error if the period cannot end yet."""
 
@@ -65,12 +65,12 @@ def begin(digest: str, *fingerprints: str) -> dict[Topic, str]:
     return {topic(digest): str(Period(_WAITING, fingerprints))}
 
 
-def cancel(digest: str, state: State) -> dict[Topic, str]:
+def cancel(digest: str, state: LedgerState) -> dict[Topic, str]:
     """The marks that cancel a change. There are none unless it waits."""
     return {} if waiting(digest, state) is None else {topic(digest): CANCELLED}
 
 
-def waiting(digest: str, state: State) -> InForce | None:
+def waiting(digest: str, state: LedgerState) -> InForce | None:
     """The change with this digest, if it still waits."""
     mark = state.newest(topic(digest))
     if mark is None:
@@ -107,10 +107,10 @@ class Waited:
         return sign_bulletin(change, [custodian])
 
 
-def judge_waited(content: bytes, state: State, endings: Mapping[str, Ending]) -> Effect:
+def judge_waited(content: bytes, state: LedgerState, endings: Mapping[str, Ending]) -> Effect:
     """The rule for these changes. ``endings`` has an entry for each kind that sets marks at the end of its period."""
     roster, said = roster_in_force(state), Waited.read(peek_bulletin(content))
-    change = verify_custodians_word(content, KIND, said.custodian, state)
+    change = verify_signed_declaration(content, KIND, said.custodian, state)
     mark = waiting(said.change, state)
     # The coordinator could keep what custodians have signed, and enter it after a cancellation.
     if mark is None:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.attestation.formats.collateral_files import Span, span_of
+from keyquorum_core.attestation.formats.collateral_files import ValidityPeriod, span_of
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding.names import within
 from keyquorum_core.encoding.strict_json import Fields
@@ -77,12 +77,12 @@ class CollateralBundle:
     appointment: str
     rank: tuple[int, int]
     files: Mapping[str, bytes]
-    spans: Mapping[str, Span]
+    spans: Mapping[str, ValidityPeriod]
     expires_at: int
 
     @property
-    def span(self) -> Span:
-        return Span("", "the collateral bundle, or its signer's appointment", 0, self.expires_at)
+    def span(self) -> ValidityPeriod:
+        return ValidityPeriod("", "the collateral bundle, or its signer's appointment", 0, self.expires_at)
 
     def current(self, now: int) -> dict[str, bytes]:
         """The files that are in date."""

@@ -12,7 +12,7 @@ from keyquorum_core.attestation.evidence import (
 )
 from keyquorum_core.attestation.evidence_type import Endorser, find_type
 from keyquorum_core.attestation.formats.collateral_files import (
-    Span,
+    ValidityPeriod,
 )
 
 
@@ -39,7 +39,7 @@ def complete(item: EvidenceItem) -> bool:
     return endorser is None or endorser.complete(item)
 
 
-def spans(item: EvidenceItem) -> list[Span]:
+def spans(item: EvidenceItem) -> list[ValidityPeriod]:
     """The dates of the item's endorsements."""
     endorser = _endorser(item.type)
     return [] if endorser is None else endorser.spans(item)

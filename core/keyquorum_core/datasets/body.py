@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from cryptography.exceptions import InvalidTag
 
 from keyquorum_core.datasets.header import MAX_HEADER
-from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.encoding.transcript import H, transcript
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import HEADER_BYTES, SEGMENT_BYTES, Segments, plaintext_size
@@ -136,7 +136,7 @@ class CommittedBody(RawIOBase):
     AES-GCM does not commit to its key. Without this check, an owner could give one digest two plaintexts.
     """
 
-    def __init__(self, key: bytes, body: Source) -> None:
+    def __init__(self, key: bytes, body: ByteSource) -> None:
         self._body = body
         self._ahead = memoryview(bytearray(HEADER_BYTES))
         count = fill(body, self._ahead)
@@ -149,7 +149,9 @@ class CommittedBody(RawIOBase):
         return count or fill(self._body, view)
 
 
-def encrypt_blocks(key: bytes, source: Source, buffers: Iterable[memoryview], first: int = 0) -> Iterator[memoryview]:
+def encrypt_blocks(
+    key: bytes, source: ByteSource, buffers: Iterable[memoryview], first: int = 0
+) -> Iterator[memoryview]:
     """Encrypts ``source``, and yields each block in the next of ``buffers``, which have :data:`BLOCK_BYTES` each.
 
     To continue at block ``first``, the source must be at :func:`plaintext_before`. The nonces follow from the key, so a

@@ -50,7 +50,7 @@ _NONCE: Final = bytes(12)  # each header has new parts, so its wrapping key is u
 
 
 @dataclass(frozen=True, slots=True)
-class Description(JsonRecord):
+class DataSetDescription(JsonRecord):
     """The owner's statement about a data set. Empty ``regions`` or ``purposes`` allow all.
 
     ``layout`` is ``file``, ``folder``, or ``job`` for the key of a packed job, which has no body.
@@ -97,7 +97,7 @@ class _Signed(JsonRecord, SignedRecord):
     MAX_ENVELOPE: ClassVar[int] = _MAX_ENVELOPE
     MAX_BYTES: ClassVar[int] = 15 << 10
 
-    description: Annotated[Description, nested(Description)]
+    description: Annotated[DataSetDescription, nested(DataSetDescription)]
     key_id: KeyId
     epoch: Annotated[int, integer(1)]
     parts: Annotated[int, integer(1, MAX_SEEDS)]
@@ -115,7 +115,7 @@ class _Signed(JsonRecord, SignedRecord):
 class DataSetHeader:
     """A header that ``signer`` has signed. Only custodians know whether that identity may seal data for the owner."""
 
-    description: Description
+    description: DataSetDescription
     digest: str
     key_id: str
     epoch: int
@@ -196,7 +196,7 @@ class DataSetHeader:
 
 
 @dataclass(frozen=True, slots=True)
-class Sealed:
+class SealedBodyKey:
     """A body's key, sealed to an epoch. ``table`` has the entries of all ``parts``."""
 
     key_id: str
@@ -206,7 +206,7 @@ class Sealed:
     table: bytes = field(repr=False)
 
 
-def seal_key(description: Description, body_key: bytes, to: SealingKey) -> Sealed:
+def seal_key(description: DataSetDescription, body_key: bytes, to: SealingKey) -> SealedBodyKey:
     """Seals ``body_key`` (32 bytes) to an epoch, with new random parts."""
     binding = _binding(description.digest, to.key_id, to.epoch)
     parts = [secrets.token_bytes(PART_BYTES) for _ in to.publics]
@@ -214,10 +214,10 @@ def seal_key(description: Description, body_key: bytes, to: SealingKey) -> Seale
         _hash(index, part) + seal(to.publics[index], part, binding + u64be(index)) for index, part in enumerate(parts)
     )
     wrapped = _wrapping(b"".join(parts), binding).encrypt(_NONCE, body_key, None)
-    return Sealed(to.key_id, to.epoch, len(parts), wrapped, table)
+    return SealedBodyKey(to.key_id, to.epoch, len(parts), wrapped, table)
 
 
-def sign_header(description: Description, sealed: Sealed, owner: Identity) -> DataSetHeader:
+def sign_header(description: DataSetDescription, sealed: SealedBodyKey, owner: Identity) -> DataSetHeader:
     """The header of a key that was sealed for ``description``. Raises the errors of :meth:`DataSetHeader.open`."""
     signer = None if owner.public == description.owner_identity else owner.public
     digest = hashlib.sha256(sealed.table).hexdigest()
@@ -227,7 +227,7 @@ def sign_header(description: Description, sealed: Sealed, owner: Identity) -> Da
     return DataSetHeader.open(len(envelope).to_bytes(4, "big") + envelope + sealed.table)
 
 
-def make_header(description: Description, body_key: bytes, to: SealingKey, owner: Identity) -> DataSetHeader:
+def make_header(description: DataSetDescription, body_key: bytes, to: SealingKey, owner: Identity) -> DataSetHeader:
     """Seals ``body_key`` (32 bytes) to an epoch, with new random parts. ``owner`` signs the header."""
     return sign_header(description, seal_key(description, body_key, to), owner)
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.bundle_names import check_name
 
@@ -19,7 +19,7 @@ _ENTRY: Final = struct.Struct(">Q?BB")
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ListedFile:
     """A file. With ``same_as``, it is another name of that earlier file and has no content of its own."""
 
     name: str
@@ -28,7 +28,7 @@ class Entry:
     same_as: str = ""
 
 
-def encode_listing(entries: Sequence[Entry]) -> bytes:
+def encode_listing(entries: Sequence[ListedFile]) -> bytes:
     """``entries`` must be sorted by name. Raises :class:`RefusedError` (``BUNDLE``) for an unsafe name."""
     _check_count(len(entries))
     out = bytearray(len(entries).to_bytes(4, "big"))
@@ -39,7 +39,7 @@ def encode_listing(entries: Sequence[Entry]) -> bytes:
     return bytes(out)
 
 
-def read_listing(source: Source) -> Iterator[Entry]:
+def read_listing(source: ByteSource) -> Iterator[ListedFile]:
     """The entries; their contents follow in ``source``. Raises :class:`KeyquorumError` (``BUNDLE``, ``TOO_LARGE``)."""
     count, previous = int.from_bytes(_take(source, 4), "big"), ""
     _check_count(count)
@@ -51,10 +51,10 @@ def read_listing(source: Source) -> Iterator[Entry]:
         if name <= previous or same >= name or (same and size):
             raise MalformedError(Reason.BUNDLE, "the listing is not sorted, or has a bad link", actual=ascii(name))
         previous = name
-        yield Entry(name, size, executable, same)
+        yield ListedFile(name, size, executable, same)
 
 
-def _take(source: Source, size: int) -> bytearray:
+def _take(source: ByteSource, size: int) -> bytearray:
     data = bytearray(size)
     if fill(source, memoryview(data)) != size:
         raise MalformedError(Reason.BUNDLE, "the sealed folder is cut off inside its listing")

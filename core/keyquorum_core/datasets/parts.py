@@ -60,7 +60,7 @@ def encode_parts(digest: bytes, parts: Sequence[Mapping[int, bytes]]) -> bytes:
     )
 
 
-class Parts:
+class DataSetParts:
     """Collects the parts of the data sets of one release. Raises the errors of :meth:`DataSetHeader.open`.
 
     With ``gives_key``, the key of the first input is the key that the release is for.
@@ -114,7 +114,7 @@ class SameKeys:
     def __init__(self) -> None:
         self._first = b""
 
-    def require(self, parts: Parts) -> None:
+    def require(self, parts: DataSetParts) -> None:
         """Raises :class:`RefusedError` (``UNSEAL``). A rewrapped header has the same key, so it passes."""
         found = hashlib.sha256()
         for number in range(len(parts.headers)):

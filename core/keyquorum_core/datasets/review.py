@@ -30,7 +30,7 @@ from keyquorum_core.encoding.members import (
     text,
 )
 from keyquorum_core.encoding.names import PRINCIPAL
-from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.basics import MAX_DATA_SETS
@@ -55,7 +55,7 @@ def framed(data: bytes) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
-def read_frame(source: Source, most: int) -> bytes:
+def read_frame(source: ByteSource, most: int) -> bytes:
     """The inverse of :func:`framed`, for at most ``most`` bytes. Raises :class:`MalformedError`."""
     size = int.from_bytes(_exactly(source, 4), "big")
     if size > most:
@@ -63,7 +63,7 @@ def read_frame(source: Source, most: int) -> bytes:
     return _exactly(source, size)
 
 
-def _exactly(source: Source, size: int) -> bytes:
+def _exactly(source: ByteSource, size: int) -> bytes:
     buffer = bytearray(size)
     if fill(source, memoryview(buffer)) != size:
         raise MalformedError(Reason.MALFORMED, "the data under review ends early")
@@ -146,7 +146,7 @@ def write_start(lock: Lock) -> bytes:
     return _MAGIC + framed(lock.payload())
 
 
-def read_start(source: Source) -> Lock:
+def read_start(source: ByteSource) -> Lock:
     """The inverse of :func:`write_start`. Raises :class:`MalformedError`."""
     if _exactly(source, len(_MAGIC)) != _MAGIC:
         raise MalformedError(Reason.ARTIFACT, "this is not a held result")
@@ -184,7 +184,7 @@ class HeldEnd(JsonRecord):
 
 
 @dataclass(frozen=True, slots=True)
-class Decision(JsonRecord, SignedRecord):
+class ReviewDecision(JsonRecord, SignedRecord):
     """A data owner's answer about a request or a held result, which ``subject`` identifies by its SHA-256.
 
     Only ``to`` can open ``sealed``: a share, a grant's id, or the reason of a refusal.
@@ -205,9 +205,9 @@ class Decision(JsonRecord, SignedRecord):
         words = (self.subject, self.owner, self.to, "approved" if self.approved else "refused")
         return H("keyquorum/v1/review-decision", *(each.encode() for each in words))
 
-    def carrying(self, content: bytes, hpke: bytes) -> Decision:
+    def carrying(self, content: bytes, hpke: bytes) -> ReviewDecision:
         """This decision with ``content``, encrypted to the public key ``hpke``."""
-        return Decision(self.subject, self.owner, self.to, self.approved, seal(hpke, content, self._info()))
+        return ReviewDecision(self.subject, self.owner, self.to, self.approved, seal(hpke, content, self._info()))
 
     def content(self, key: RecipientKey) -> bytes:
         """Raises :class:`RefusedError` (``UNSEAL``)."""
@@ -216,12 +216,12 @@ class Decision(JsonRecord, SignedRecord):
     @staticmethod
     def among(
         envelopes: Sequence[bytes], subject: str, to: str, owners: Mapping[str, PublicIdentity]
-    ) -> dict[str, Decision]:
+    ) -> dict[str, ReviewDecision]:
         """The verified decisions of ``owners`` about ``subject`` for ``to``, by owner. Raises ``SIGNATURE…``."""
         found = {}
         for envelope in envelopes:
-            claimed = Decision.peek(envelope)
+            claimed = ReviewDecision.peek(envelope)
             # A decision about something else must not count for this.
             if (claimed.subject, claimed.to) == (subject, to) and claimed.owner in owners:
-                found[claimed.owner] = Decision.verify(envelope, owners[claimed.owner])
+                found[claimed.owner] = ReviewDecision.verify(envelope, owners[claimed.owner])
         return found

@@ -16,7 +16,7 @@ from typing import Annotated, ClassVar, Final
 from keyquorum_core.crypto.hpke import RecipientKey, Suite, check_public
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.deciding import decisions, is_deciding
+from keyquorum_core.deciding import decisions, is_commit_quorum
 from keyquorum_core.derivation import context
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import Cluster, CustodianId, JsonRecord, KeyId, Sha256, Time, integer
@@ -64,7 +64,7 @@ def seed_keys(suite: str, contributions: Mapping[int, bytes]) -> dict[int, Recip
 
 
 @dataclass(frozen=True, slots=True)
-class Endorsement(JsonRecord, SignedRecord):
+class SealingKeyEndorsement(JsonRecord, SignedRecord):
     """A custodian's statement about the public keys of its seeds. Data may be sealed to them before ``not_after``."""
 
     NAME: ClassVar[str] = "endorsement of a sealing key"
@@ -97,7 +97,7 @@ def endorse(
     not_after: int,
 ) -> bytes:
     """A DSSE envelope. ``quorum`` is the epoch's; ``publics`` are the custodian's, in the order of its seeds."""
-    statement = Endorsement(cluster, custodian, key_id, epoch, _keys_digest(quorum, publics), not_after)
+    statement = SealingKeyEndorsement(cluster, custodian, key_id, epoch, _keys_digest(quorum, publics), not_after)
     return statement.sign(identity)
 
 
@@ -105,8 +105,8 @@ def _verify(envelope: bytes, roster: Roster, custodian: str, key_id: str, epoch:
     """Verifies an endorsement, and returns its end date."""
     what = f"the endorsement of {custodian}"
     signer = roster.custodian(custodian).identity
-    found = Endorsement.verify(envelope, signer, what)
-    if found != Endorsement(roster.cluster, custodian, key_id, epoch, digest, found.not_after):
+    found = SealingKeyEndorsement.verify(envelope, signer, what)
+    if found != SealingKeyEndorsement(roster.cluster, custodian, key_id, epoch, digest, found.not_after):
         raise RefusedError(
             Reason.DIGEST,
             f"{what} is for other public keys",
@@ -116,8 +116,8 @@ def _verify(envelope: bytes, roster: Roster, custodian: str, key_id: str, epoch:
     return found.not_after
 
 
-def _require_deciding(quorum: Quorum, signers: Sequence[str]) -> None:
-    if not is_deciding(quorum, signers):
+def _require_commit_quorum(quorum: Quorum, signers: Sequence[str]) -> None:
+    if not is_commit_quorum(quorum, signers):
         missing = ", ".join(each for each in quorum.ids if each not in signers)
         raise RefusedError(
             Reason.NO_QUORUM,
@@ -192,7 +192,7 @@ class SealingKey:
             digest = _keys_digest(quorum, (publics[index] for index in quorum.indices_of(roster.custodian(name).id)))
             signed = endorsements.base64(name, max_bytes=_MAX_ENDORSEMENT)
             ends.append(_verify(signed, roster, name, key_id, epoch, digest))
-        _require_deciding(quorum, signers)
+        _require_commit_quorum(quorum, signers)
         for each in publics:
             check_public(each)
         holders = [set(quorum.holders(index)) for index in range(quorum.seed_count)]
@@ -269,7 +269,7 @@ def _lasting(quorum: Quorum, seconds_left: Mapping[str, int]) -> list[str]:
     def at_least(seconds: int) -> list[str]:
         return [name for name, left in seconds_left.items() if left >= seconds]
 
-    longest = max((each for each in seconds_left.values() if is_deciding(quorum, at_least(each))), default=0)
+    longest = max((each for each in seconds_left.values() if is_commit_quorum(quorum, at_least(each))), default=0)
     return at_least(longest // 10)
 
 
@@ -289,7 +289,7 @@ def assemble(
                 held[name] = dict(zip(quorum.indices_of(name), publics, strict=True))
         except (KeyquorumError, ValueError):
             continue
-    _require_deciding(quorum, sorted(held))
+    _require_commit_quorum(quorum, sorted(held))
     keys = [
         Counter(each[index] for each in held.values() if index in each).most_common(1)[0][0]
         for index in range(quorum.seed_count)

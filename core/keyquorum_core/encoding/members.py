@@ -1,6 +1,6 @@
 """Declares the members of JSON records. One declaration is used to check, read and write a member.
 
-A record is a frozen dataclass. The annotation of each member has its :class:`Kind`::
+A record is a frozen dataclass. The annotation of each member has its :class:`FieldKind`::
 
     @dataclass(frozen=True, slots=True)
     class Opening(JsonRecord):
@@ -37,7 +37,7 @@ def _same(value: object) -> object:
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class FieldKind:
     """The kind of a member. ``fits`` checks a value in a record, and ``words`` describe the values that fit.
 
     ``read`` takes the value from a JSON object, and ``write`` converts it to JSON. Both are needed only if the value in
@@ -54,7 +54,7 @@ class Kind:
     """Whether the value is several members of the JSON object. ``write`` then returns them as a dictionary."""
 
 
-def text(pattern: str | re.Pattern[str]) -> Kind:
+def text(pattern: str | re.Pattern[str]) -> FieldKind:
     """A text that ``pattern`` matches as a whole."""
     words = pattern if isinstance(pattern, str) else describe(pattern)
     match = None if isinstance(pattern, str) else pattern.fullmatch
@@ -65,29 +65,29 @@ def text(pattern: str | re.Pattern[str]) -> Kind:
             match = re.compile(words, re.ASCII).fullmatch
         return isinstance(value, str) and match(value) is not None
 
-    return Kind(words, fits)
+    return FieldKind(words, fits)
 
 
-def string(most: int = 256, least: int = 1) -> Kind:
+def string(most: int = 256, least: int = 1) -> FieldKind:
     """Any text of ``least`` … ``most`` characters that has no control characters except line feeds."""
     words = f"{least}…{most} characters without control characters"
     return replace(text(rf"[^\x00-\x09\x0b-\x1f]{{{least},{most}}}"), words=words)
 
 
-def one_of(words: Collection[str]) -> Kind:
+def one_of(words: Collection[str]) -> FieldKind:
     """One of these texts."""
-    return Kind(", ".join(sorted(words)), lambda value: isinstance(value, str) and value in words)
+    return FieldKind(", ".join(sorted(words)), lambda value: isinstance(value, str) and value in words)
 
 
-def enum(choices: type[StrEnum]) -> Kind:
+def enum(choices: type[StrEnum]) -> FieldKind:
     """A member of an enumeration. It is a text in JSON."""
     word = one_of(frozenset(choices))
     read = when_read(word).read
     return replace(word, read=lambda members, name: choices(read(members, name)), write=str)
 
 
-def integer(minimum: int = 0, maximum: int = MAX_INTEGER) -> Kind:
-    return Kind(
+def integer(minimum: int = 0, maximum: int = MAX_INTEGER) -> FieldKind:
+    return FieldKind(
         f"integer in {minimum}…{maximum}",
         lambda value: isinstance(value, int) and not isinstance(value, bool) and minimum <= value <= maximum,
     )
@@ -98,7 +98,7 @@ def _tuple(members: Fields, name: str) -> object:
     return tuple(value) if isinstance(value, list) else value
 
 
-def texts(each: Kind, most: int, least: int = 0, *, in_order: bool = True) -> Kind:
+def texts(each: FieldKind, most: int, least: int = 0, *, in_order: bool = True) -> FieldKind:
     """A tuple of ``least`` … ``most`` different texts of the kind ``each``. They must be sorted if ``in_order``."""
 
     def fits(value: object) -> bool:
@@ -107,10 +107,10 @@ def texts(each: Kind, most: int, least: int = 0, *, in_order: bool = True) -> Ki
         return list(value) == sorted(set(value)) if in_order else len(value) == len(set(value))
 
     order = "sorted, each once" if in_order else "each once"
-    return Kind(f"{least}…{most} of {each.words}, {order}", fits, _tuple, list)
+    return FieldKind(f"{least}…{most} of {each.words}, {order}", fits, _tuple, list)
 
 
-def sequence(each: Kind, most: int, least: int = 0, *, unique: bool = False) -> Kind:
+def sequence(each: FieldKind, most: int, least: int = 0, *, unique: bool = False) -> FieldKind:
     """A tuple of ``least`` … ``most`` values of the kind ``each``, in any order. They must differ if ``unique``."""
 
     def fits(value: object) -> bool:
@@ -118,7 +118,7 @@ def sequence(each: Kind, most: int, least: int = 0, *, unique: bool = False) -> 
             return False
         return not unique or len(value) == len(set(value))
 
-    return Kind(
+    return FieldKind(
         f"{least}…{most} of {each.words}{', each once' if unique else ''}",
         fits,
         lambda members, name: tuple(members.list(name, max_items=most, min_items=least)),
@@ -126,7 +126,7 @@ def sequence(each: Kind, most: int, least: int = 0, *, unique: bool = False) -> 
     )
 
 
-def table(names: Kind, values: Kind, most: int) -> Kind:
+def table(names: FieldKind, values: FieldKind, most: int) -> FieldKind:
     """A dictionary with at most ``most`` entries."""
 
     def fits(value: object) -> bool:
@@ -134,12 +134,12 @@ def table(names: Kind, values: Kind, most: int) -> Kind:
             return False
         return all(map(names.fits, value)) and all(map(values.fits, value.values()))
 
-    return Kind(f"at most {most} {names.words}, with {values.words}", fits)
+    return FieldKind(f"at most {most} {names.words}, with {values.words}", fits)
 
 
-def binary(most: int, least: int = 1) -> Kind:
+def binary(most: int, least: int = 1) -> FieldKind:
     """``least`` … ``most`` bytes. They are base64 in JSON."""
-    return Kind(
+    return FieldKind(
         f"{least}…{most} bytes",
         lambda value: isinstance(value, bytes) and least <= len(value) <= most,
         read=lambda members, name: members.base64(name, max_bytes=most, min_bytes=least),
@@ -147,7 +147,7 @@ def binary(most: int, least: int = 1) -> Kind:
     )
 
 
-def hexes(size: int, most: int) -> Kind:
+def hexes(size: int, most: int) -> FieldKind:
     """A tuple of at most ``most`` values of ``size`` bytes each. They are lower-case hex in JSON."""
     return replace(
         sequence(binary(size, size), most),
@@ -156,9 +156,9 @@ def hexes(size: int, most: int) -> Kind:
     )
 
 
-def nested(record: type) -> Kind:
+def nested(record: type) -> FieldKind:
     """Another record. It is an object in JSON."""
-    return Kind(
+    return FieldKind(
         record.__name__,
         lambda value: isinstance(value, record),
         lambda members, name: read_members(record, members.object(name)),
@@ -166,12 +166,12 @@ def nested(record: type) -> Kind:
     )
 
 
-def inline(record: type) -> Kind:
+def inline(record: type) -> FieldKind:
     """Another record, whose members are in the same JSON object as those of this record."""
     return replace(nested(record), read=lambda members, _: take_members(record, members), is_inline=True)
 
 
-def records(record: type, most: int, least: int = 0) -> Kind:
+def records(record: type, most: int, least: int = 0) -> FieldKind:
     """A tuple of ``least`` … ``most`` other records. It is a list of objects in JSON."""
     return replace(
         sequence(nested(record), most, least),
@@ -182,12 +182,12 @@ def records(record: type, most: int, least: int = 0) -> Kind:
     )
 
 
-def named(name: str, kind: Kind) -> Kind:
+def named(name: str, kind: FieldKind) -> FieldKind:
     """A member whose name in JSON differs from the attribute's. ``a.b`` is the member ``b`` of the object ``a``."""
     return replace(kind, name=name)
 
 
-def optional(kind: Kind, absent: object = None) -> Kind:
+def optional(kind: FieldKind, absent: object = None) -> FieldKind:
     """A member that is not written if its value is ``absent``. In JSON, it must be missing or fit ``kind``."""
     read = when_read(kind).read
     return replace(
@@ -198,7 +198,7 @@ def optional(kind: Kind, absent: object = None) -> Kind:
     )
 
 
-def when_read(kind: Kind) -> Kind:
+def when_read(kind: FieldKind) -> FieldKind:
     """A member that must fit ``kind`` when it is read, but that :func:`check_members` does not check.
 
     Use it if the constructor checks the value itself, with a reason code or a message of its own.
@@ -213,12 +213,14 @@ def when_read(kind: Kind) -> Kind:
     return replace(kind, fits=lambda _: True, read=read)
 
 
-def _bad_member(what: str, name: str, kind: Kind, value: object, reason: Reason = Reason.MALFORMED) -> MalformedError:
+def _bad_member(
+    what: str, name: str, kind: FieldKind, value: object, reason: Reason = Reason.MALFORMED
+) -> MalformedError:
     return MalformedError(reason, f"{what}: bad field {name!r}", expected=kind.words, actual=ascii(value)[:80])
 
 
-_BOOL: Final = Kind("true or false", lambda value: isinstance(value, bool))
-TRUE: Final = Kind("true", lambda value: value is True)
+_BOOL: Final = FieldKind("true or false", lambda value: isinstance(value, bool))
+TRUE: Final = FieldKind("true", lambda value: value is True)
 """For an optional member that is missing instead of false."""
 
 Bool: TypeAlias = Annotated[bool, _BOOL]
@@ -232,7 +234,7 @@ Sha256: TypeAlias = Annotated[str, text(SHA256_HEX)]
 Time: TypeAlias = Annotated[int, integer()]
 """Unix seconds."""
 
-_Member: TypeAlias = tuple[str, str, str, Kind]
+_Member: TypeAlias = tuple[str, str, str, FieldKind]
 """A member's attribute, the JSON object that contains it (empty for the record's own), its name, and its kind."""
 
 

@@ -12,19 +12,19 @@ from typing import Protocol
 from keyquorum_core.errors import Reason, UnavailableError
 
 
-class Source(Protocol):
+class ByteSource(Protocol):
     """A blocking binary stream to read from. ``b""`` means the end. If it also has ``readinto``, that is used."""
 
     def read(self, size: int, /) -> bytes | None: ...
 
 
-class Sink(Protocol):
+class ByteSink(Protocol):
     """A blocking binary stream to write to. ``write`` must not keep ``data``, because the buffer is reused."""
 
     def write(self, data: memoryview, /) -> int | None: ...
 
 
-def fill(source: Source, view: memoryview) -> int:
+def fill(source: ByteSource, view: memoryview) -> int:
     """Read until ``view`` is full or the source ends. Returns the number of bytes read.
 
     Raises :class:`UnavailableError` if the source does not block, or returns more than was asked for.
@@ -51,7 +51,7 @@ def fill(source: Source, view: memoryview) -> int:
     return filled
 
 
-def write_all(sink: Sink, view: memoryview) -> None:
+def write_all(sink: ByteSink, view: memoryview) -> None:
     """Write all of ``view``, in several steps if necessary. Raises :class:`UnavailableError` if no bytes are
     written."""
     while len(view):

@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
+from keyquorum_core.encoding.streams import ByteSink, ByteSource, fill, write_all
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 
 if TYPE_CHECKING:
@@ -78,8 +78,8 @@ def plaintext_size(ciphertext_bytes: int) -> int:
 
 def encrypt_stream(
     key: bytes,
-    source: Source,
-    sink: Sink,
+    source: ByteSource,
+    sink: ByteSink,
     associated_data: bytes,
     *,
     progress: Progress | None = None,
@@ -97,8 +97,8 @@ def encrypt_stream(
 
 def decrypt_stream(
     key: bytes,
-    source: Source,
-    sink: Sink,
+    source: ByteSource,
+    sink: ByteSink,
     associated_data: bytes,
     *,
     progress: Progress | None = None,
@@ -154,7 +154,7 @@ class EncryptingWriter:
     def __init__(
         self,
         key: bytes,
-        sink: Sink,
+        sink: ByteSink,
         associated_data: bytes,
         *,
         progress: Progress | None = None,
@@ -197,7 +197,7 @@ class EncryptingWriter:
         self._held += len(view)
         return size
 
-    def copy_from(self, source: Source) -> int:
+    def copy_from(self, source: ByteSource) -> int:
         """Reads all of ``source`` directly into the cipher's buffer. Returns the number of bytes."""
         self._check_usable()
         self._grow()
@@ -275,7 +275,9 @@ class DecryptingReader(io.RawIOBase):
     source is never closed.
     """
 
-    def __init__(self, key: bytes, source: Source, associated_data: bytes, *, progress: Progress | None = None) -> None:
+    def __init__(
+        self, key: bytes, source: ByteSource, associated_data: bytes, *, progress: Progress | None = None
+    ) -> None:
         header = memoryview(bytearray(HEADER_BYTES))
         got = fill(source, header)
         if got < HEADER_BYTES:

@@ -6,7 +6,7 @@ import base64
 import hashlib
 from typing import Final
 
-from keyquorum_core.encoding.members import Kind, text, texts
+from keyquorum_core.encoding.members import FieldKind, text, texts
 
 DATA_PURPOSE: Final = "data"
 KEY_PURPOSES: Final = frozenset({DATA_PURPOSE, "tokenize"})
@@ -20,7 +20,7 @@ ANYWHERE: Final = "*"
 CHANNEL: Final = "channel.keyquorum.invalid:1"
 """The ``egress`` of a job that its owner can call while it runs (docs/spec/channel.md)."""
 _HOST: Final = text(r"(?=.{1,253}:)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}:[1-9][0-9]{0,4}")
-DESTINATION: Final = Kind(
+DESTINATION: Final = FieldKind(
     "names with a port, such as api.example.com:443",
     lambda value: value == ANYWHERE or (_HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16),
 )

@@ -18,7 +18,7 @@ from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, BinaryIO
 
-from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
+from keyquorum_core.encoding.streams import ByteSink, ByteSource, fill, write_all
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.bundle_names import NameSet, split_name
 
@@ -90,7 +90,7 @@ class BundleFile:
     reader: io.RawIOBase
 
 
-FileSource = Source | Callable[[], BinaryIO]
+FileSource = ByteSource | Callable[[], BinaryIO]
 """An open stream, or a function that opens one when it is needed. Only a stream opened by the function is closed. Use a
 function for more files than can be open at once."""
 
@@ -102,7 +102,7 @@ def bundle_size(files: Iterable[tuple[str, int]]) -> int:
 
 def write_bundle(
     files: Iterable[tuple[str, int, FileSource]],
-    sink: Sink,
+    sink: ByteSink,
     *,
     executable: Collection[str] = (),
     limits: BundleLimits | None = None,
@@ -139,7 +139,7 @@ def frames(files: Iterable[tuple[str, int, bool]]) -> list[tuple[bytes, str]]:
     return [*out, (padding + _END, "")]
 
 
-def read_bundle(source: Source, limits: BundleLimits | None = None) -> Iterator[BundleFile]:
+def read_bundle(source: ByteSource, limits: BundleLimits | None = None) -> Iterator[BundleFile]:
     """The files of the bundle in ``source``, in order. Parts of a file that the caller did not read are skipped.
 
     Raises :class:`MalformedError` (``BUNDLE``) for an invalid bundle, and :class:`RefusedError` (``BUNDLE``) for one
@@ -178,7 +178,7 @@ def read_bundle(source: Source, limits: BundleLimits | None = None) -> Iterator[
         )
 
 
-def digests(source: Source, limits: BundleLimits | None = None) -> tuple[FileDigest, ...]:
+def digests(source: ByteSource, limits: BundleLimits | None = None) -> tuple[FileDigest, ...]:
     """Name, size and SHA-256 of every file in the bundle. Raises the errors of :func:`read_bundle`."""
     out = []
     buffer = memoryview(bytearray(_COPY_BYTES))
@@ -222,7 +222,7 @@ class _Guard:
 class _FileReader(io.RawIOBase):
     """Reads the bytes of one file from the bundle's source."""
 
-    def __init__(self, source: Source, size: int, name: str) -> None:
+    def __init__(self, source: ByteSource, size: int, name: str) -> None:
         self._source = source
         self._left = size
         self._name = name
@@ -249,7 +249,7 @@ class _FileReader(io.RawIOBase):
         return len(out)
 
 
-def _copy_in(name: str, size: int, source: Source, sink: Sink, buffer: memoryview) -> FileDigest:
+def _copy_in(name: str, size: int, source: ByteSource, sink: ByteSink, buffer: memoryview) -> FileDigest:
     digest = hashlib.sha256()
     left = size
     while left:
@@ -343,11 +343,11 @@ def _padding(size: int) -> int:
     return -size % BLOCK_BYTES
 
 
-def _read_block(source: Source, block: memoryview) -> None:
+def _read_block(source: ByteSource, block: memoryview) -> None:
     _read_exactly(source, block, "in a header or before its two zero blocks")
 
 
-def _read_exactly(source: Source, view: memoryview, where: str) -> None:
+def _read_exactly(source: ByteSource, view: memoryview, where: str) -> None:
     got = fill(source, view)
     if got < len(view):
         raise MalformedError(

@@ -20,7 +20,7 @@ from keyquorum_core.quorum import MAX_CUSTODIANS
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class CandidateKey:
     """One possible key. ``wrapped`` is the job's root under it. ``against`` names the custodians whose answers to the
     owner contradict it."""
 
@@ -32,7 +32,7 @@ class Candidate:
         check_members(self, "candidate key")
 
 
-def candidates_of(opened: Combination) -> tuple[Candidate, ...]:
+def candidates_of(opened: Combination) -> tuple[CandidateKey, ...]:
     """The candidates for the opening of a job whose key is ``opened.key``. None if that is the only possible key."""
     if not opened.others:
         return ()
@@ -40,14 +40,14 @@ def candidates_of(opened: Combination) -> tuple[Candidate, ...]:
     # Without an honest quorum, lies that cancel each other can set an honest custodian against the right key.
     against = {} if opened.missing else opened.against
     return tuple(
-        Candidate(
+        CandidateKey(
             each.key_check.hex(), _mask(chosen.root, each, chosen.key_check).hex(), against.get(each.key_check, ())
         )
         for each in (chosen, *opened.others)
     )
 
 
-def job_key(found: Combination, candidates: Sequence[Candidate]) -> Combination:
+def job_key(found: Combination, candidates: Sequence[CandidateKey]) -> Combination:
     """``found``, which gave one of the candidates, with the job's key: that of the first.
 
     Raises :class:`RefusedError` (``UNSEAL``) if the owner wrapped another key.

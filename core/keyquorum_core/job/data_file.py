@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from keyquorum_core.derivation import KEY_CHECK_SIZE
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import CLUSTER, KEY_ID, PRINCIPAL, SHA256_HEX, check, within
-from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -252,7 +252,7 @@ def _read_key(item: object) -> KeyName:
     return found
 
 
-def read_preamble(source: Source) -> Preamble:
+def read_preamble(source: ByteSource) -> Preamble:
     """Reads the preamble, NOT VERIFIED. The artifact then follows in ``source``. Raises :class:`MalformedError`."""
     front = bytearray(PREAMBLE_BYTES)
     size = fill(source, memoryview(front))

@@ -26,8 +26,8 @@ from keyquorum_core.crypto.signing import (
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import (
     Count,
+    FieldKind,
     KeyId,
-    Kind,
     Time,
     binary,
     check_members,
@@ -61,7 +61,7 @@ from keyquorum_core.job.statements import (
     OUTCOMES,
     RESULT_TYPE,
     ArtifactDigest,
-    Opening,
+    KeyCommitment,
     ResultStatement,
     open_opening,
     open_result,
@@ -83,8 +83,8 @@ __all__ = [
     "RESULT_TYPE",
     "SMALL_BYTES",
     "ArtifactDigest",
+    "KeyCommitment",
     "Manifest",
-    "Opening",
     "Provenance",
     "Resources",
     "ResultStatement",
@@ -126,11 +126,11 @@ SMALL_BYTES: Final = 64 << 10
 """An artifact of up to so many bytes can travel inside the call that hands its job on."""
 _MAX_PAYLOAD: Final = 768 << 10  # in base64 this is 1 MiB, the largest envelope
 
-_PATH: Final = Kind("a path", lambda value: isinstance(value, str))  # _check_path explains its rules in its error
+_PATH: Final = FieldKind("a path", lambda value: isinstance(value, str))  # _check_path explains its rules in its error
 _REGION: Final = text("[A-Z]{2}|[a-z0-9-]{2,32}")
 _WORD: Final = text("[a-z0-9-]{1,32}")
 _TEXT: Final = text(rf"[^\x00-\x09\x0b-\x1f\ud800-\udfff]{{1,{_MAX_ARGUMENT}}}")
-_ARGUMENT: Final = Kind(
+_ARGUMENT: Final = FieldKind(
     f"1…{_MAX_ARGUMENT} bytes of UTF-8 without control characters",
     lambda value: _TEXT.fits(value) and len(value.encode()) <= _MAX_ARGUMENT,
 )

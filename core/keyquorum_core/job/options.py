@@ -11,14 +11,24 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
-from keyquorum_core.encoding.members import Bool, Kind, binary, check_members, integer, table, text, texts, write_given
+from keyquorum_core.encoding.members import (
+    Bool,
+    FieldKind,
+    binary,
+    check_members,
+    integer,
+    table,
+    text,
+    texts,
+    write_given,
+)
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.basics import ANYWHERE, CHANNEL, EGRESS, MAX_DATA_SETS, MAX_NODES
 from keyquorum_core.job.service import SERVICE, Service
 
 
-def _described(pattern: str, words: str) -> Kind:
+def _described(pattern: str, words: str) -> FieldKind:
     return replace(text(pattern), words=words)
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.encoding.members import JsonRecord, named, records, sequence, table, text, when_read
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader
 from keyquorum_core.job.attachments import MAX_SOFTWARE, PRIVATE, SECRETS, SOFTWARE
@@ -103,7 +103,7 @@ def reveal(manifest: Manifest, data: bytes) -> Manifest:
     return replace(manifest, subjects=subjects, entrypoint=part.entrypoint, options=options)
 
 
-def find_private(key: bytes, ciphertext: Source, bound: bytes) -> bytes:
+def find_private(key: bytes, ciphertext: ByteSource, bound: bytes) -> bytes:
     """Decrypts a bundle as far as its private part, and returns that. Raises ``ARTIFACT`` and ``BUNDLE``."""
     with DecryptingReader(key, ciphertext, bound) as reader:
         for file in read_bundle(reader, _LIMITS):

@@ -15,8 +15,8 @@ from typing import Annotated, ClassVar, Final
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.encoding.members import (
     Count,
+    FieldKind,
     JsonRecord,
-    Kind,
     Sha256,
     Time,
     check_members,
@@ -33,7 +33,7 @@ PROVENANCE_TYPE: Final = "application/vnd.keyquorum.provenance.v1+json"
 MAX_PROVENANCE: Final = 64
 """The maximum number of prepared files in a manifest."""
 MAX_COLUMNS: Final = 1024
-_COLUMN: Final = Kind(
+_COLUMN: Final = FieldKind(
     "1…128 printable characters", lambda value: isinstance(value, str) and 0 < len(value) <= 128 and is_printable(value)
 )
 _COLUMNS: Final = texts(_COLUMN, MAX_COLUMNS, in_order=False)

@@ -1,7 +1,7 @@
 """What the ranks of a job on several machines tell each other, and the keys of one attempt (docs/spec/ranks.md).
 
 Each rank first publishes a :class:`Card`. The cards of all ranks make an :class:`Attempt`. Custodians release the
-attempt's key only to the attested workers that it lists. Everything that a rank says afterwards is a :class:`Note`
+attempt's key only to the attested workers that it lists. Everything that a rank says afterwards is a :class:`RankNote`
 under that key. The coordinator only carries cards and notes.
 """
 
@@ -78,7 +78,7 @@ class Card(JsonRecord):
 
 
 @dataclass(frozen=True, slots=True)
-class Note(JsonRecord):
+class RankNote(JsonRecord):
     """All that one rank has to tell the others. A note with a higher ``number`` replaces it."""
 
     NAME: ClassVar[str] = "note of a rank"
@@ -145,18 +145,18 @@ class Attempt:
         digest = attempt_digest([each.recipient_sha256 for each in self.cards])
         return H("keyquorum/v1/checkpoint-label", bytes.fromhex(digest), u64be(stage))
 
-    def seal(self, rank: int, note: Note) -> bytes:
+    def seal(self, rank: int, note: RankNote) -> bytes:
         """The note of ``rank``, encrypted. All sealed notes have one size."""
-        sink, padded = io.BytesIO(), note.payload().ljust(Note.MAX_BYTES)
+        sink, padded = io.BytesIO(), note.payload().ljust(RankNote.MAX_BYTES)
         encrypt_stream(self._key(b"notes"), io.BytesIO(padded), sink, binding(self.job_id, f"note/{rank}"))
         return sink.getvalue()
 
-    def open(self, rank: int, sealed: bytes) -> Note:
+    def open(self, rank: int, sealed: bytes) -> RankNote:
         """The inverse of :meth:`seal`. Raises :class:`RefusedError` and :class:`MalformedError`."""
         sink = io.BytesIO()
         source = io.BytesIO(sealed[:MAX_SEALED_NOTE])
         decrypt_stream(self._key(b"notes"), source, sink, binding(self.job_id, f"note/{rank}"))
-        note = Note.parse(sink.getvalue().rstrip(b" "))
+        note = RankNote.parse(sink.getvalue().rstrip(b" "))
         if len(note.heard) != len(self.cards):
             raise _refused("has another number of machines than a rank's note")
         return note

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 from keyquorum_core.encoding.members import (
     TRUE,
     Bool,
-    Kind,
+    FieldKind,
     check_members,
     integer,
     nested,
@@ -46,7 +46,7 @@ def _is_machine(value: Mapping[str, str]) -> bool:
     return all(name.endswith(".image") or _DIGEST.fits(each) for name, each in value.items())
 
 
-_MACHINES: Final = Kind(
+_MACHINES: Final = FieldKind(
     f"1…16 tables with {_REGISTER.words}; measurements in lower-case hex",
     lambda value: isinstance(value, tuple) and 1 <= len(value) <= 16 and all(map(_is_machine, value)),
     lambda members, name: tuple(members.list(name, max_items=16)),

@@ -16,9 +16,9 @@ from keyquorum_core.derivation import MOST_KEYS
 from keyquorum_core.encoding.members import (
     Bool,
     Count,
+    FieldKind,
     JobId,
     JsonRecord,
-    Kind,
     Sha256,
     Time,
     check_members,
@@ -35,7 +35,7 @@ from keyquorum_core.encoding.names import SHA256_HEX, is_printable, within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.basics import MAX_NODES
-from keyquorum_core.job.candidates import Candidate
+from keyquorum_core.job.candidates import CandidateKey
 
 OPENING_TYPE: Final = "application/vnd.keyquorum.opening.v1+json"
 OPENING_TYPE_2: Final = "application/vnd.keyquorum.opening.v2+json"
@@ -64,7 +64,7 @@ def _bad(what: str, expected: str, actual: object = None) -> MalformedError:
 
 
 @dataclass(frozen=True, slots=True)
-class Opening(JsonRecord, SignedRecord):
+class KeyCommitment(JsonRecord, SignedRecord):
     """The opening of a job. The owner signs it after the job's key was first derived and the bundle was encrypted, so
     that workers can recognise the right key and the right ciphertext. ``key_check`` is hex of 16 bytes. ``confirmed``
     says whether the key was confirmed (docs/spec/derivation.md). ``candidates`` are all possible keys if there are
@@ -83,7 +83,7 @@ class Opening(JsonRecord, SignedRecord):
     bundle_sha256: Sha256
     bundle_size: Annotated[int, integer(1)]
     confirmed: Bool
-    candidates: Annotated[tuple[Candidate, ...], optional(records(Candidate, MOST_KEYS, 2), ())] = ()
+    candidates: Annotated[tuple[CandidateKey, ...], optional(records(CandidateKey, MOST_KEYS, 2), ())] = ()
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)
@@ -102,10 +102,10 @@ class Opening(JsonRecord, SignedRecord):
         return bytes.fromhex(self.key_check)
 
 
-def open_opening(envelope: bytes, owner: PublicIdentity, job: str) -> Opening:
+def open_opening(envelope: bytes, owner: PublicIdentity, job: str) -> KeyCommitment:
     """Verifies the opening of job ``job``, signed by ``owner``. Raises the errors of :func:`open_envelope`, and
     ``WRONG_JOB``."""
-    opening = Opening.verify(envelope, owner)
+    opening = KeyCommitment.verify(envelope, owner)
     _check_job(opening.job_id, job, "opening")
     return opening
 
@@ -131,13 +131,13 @@ def _read_artifacts(members: Fields, name: str) -> dict[str, ArtifactDigest]:
     return {kind: read_members(ArtifactDigest, artifacts.object(kind)) for kind in artifacts.names()}
 
 
-_ARTIFACTS: Final = Kind(
+_ARTIFACTS: Final = FieldKind(
     " and ".join(sorted(ARTIFACT_KINDS)),
     lambda value: isinstance(value, Mapping) and set(value) <= ARTIFACT_KINDS,
     _read_artifacts,
     lambda value: {kind: write_members(artifact) for kind, artifact in value.items()},
 )
-_EXPLANATION: Final = Kind(
+_EXPLANATION: Final = FieldKind(
     "at most 1024 printable characters",
     lambda value: isinstance(value, str) and len(value) <= 1024 and is_printable(value.replace("\n", "")),
 )

@@ -17,7 +17,7 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
-from keyquorum_core.encoding.members import Bool, JobId, JsonRecord, Kind, Sha256, Time, integer, text
+from keyquorum_core.encoding.members import Bool, FieldKind, JobId, JsonRecord, Sha256, Time, integer, text
 from keyquorum_core.encoding.names import MAX_INTEGER, is_printable, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import EncryptingWriter, binding, decrypt_stream
@@ -45,11 +45,11 @@ def _are_values(values: object) -> bool:
     )
 
 
-_VALUES: Final = Kind("integers or strings of up to 256 printable characters, by name", _are_values, write=dict)
+_VALUES: Final = FieldKind("integers or strings of up to 256 printable characters, by name", _are_values, write=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class Record(JsonRecord):
+class TelemetryEvent(JsonRecord):
     """An event at ``time`` (unix seconds by the worker's clock), with named values: integers, or texts of up to 256
     printable characters. Raises :class:`MalformedError` for other values."""
 
@@ -127,7 +127,7 @@ def open_batch(envelope: bytes, worker: PublicIdentity, job: str) -> Batch:
     return batch
 
 
-def seal_records(key: bytes, records: Iterable[Record], job: str, maker: bytes, sequence: int) -> bytes:
+def seal_records(key: bytes, records: Iterable[TelemetryEvent], job: str, maker: bytes, sequence: int) -> bytes:
     """Encrypts the records of batch ``sequence`` as an artifact (docs/spec/artifact.md) with one record in each line.
     ``key`` is the job's ``telemetry`` key. The artifact is bound to job, batch and ``maker``, the worker's encoded
     public identity."""
@@ -138,7 +138,7 @@ def seal_records(key: bytes, records: Iterable[Record], job: str, maker: bytes, 
     return out.getvalue()
 
 
-def open_records(key: bytes, content: bytes, batch: Batch, maker: bytes) -> tuple[Record, ...]:
+def open_records(key: bytes, content: bytes, batch: Batch, maker: bytes) -> tuple[TelemetryEvent, ...]:
     """Inverse of :func:`seal_records`. Raises :class:`RefusedError` (``DIGEST`` if the batch names other content, or
     ``ARTIFACT``) and :class:`MalformedError`."""
     check_content(content, batch)
@@ -147,7 +147,7 @@ def open_records(key: bytes, content: bytes, batch: Batch, maker: bytes) -> tupl
     *lines, rest = out.getvalue().split(b"\n")
     if rest or len(lines) != batch.records:
         raise _bad("wrong number of records", f"{batch.records} lines", len(lines))
-    return tuple(Record.parse(line) for line in lines)
+    return tuple(TelemetryEvent.parse(line) for line in lines)
 
 
 def check_content(content: bytes, batch: Batch) -> None:
@@ -162,7 +162,7 @@ def check_content(content: bytes, batch: Batch) -> None:
         )
 
 
-class Chain:
+class TelemetryChain:
     """Verifies the batches of one worker for one job in their order."""
 
     def __init__(self, job: str, worker: PublicIdentity) -> None:

@@ -22,7 +22,7 @@ def pin_of(certificate: bytes) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class BoardLink:
     """``address`` is the board's ``host:port``. ``invitation`` has 20 bytes, which only the board reads."""
 
     address: str
@@ -41,12 +41,12 @@ class Link:
         return f"keyquorum://{self.address}/{self.cluster}/{code}"
 
     @staticmethod
-    def parse(text: str) -> Link:
+    def parse(text: str) -> BoardLink:
         """Raises :class:`MalformedError`. The checksum covers the address, so a mistyped host is never contacted."""
         found = _LINK.fullmatch(text.strip())
         if found and int(found[2]) <= 65535:
             code = base64.b32decode(found[4].upper())
-            link = Link(found[1], found[3], code[:16], code[16:36])
+            link = BoardLink(found[1], found[3], code[:16], code[16:36])
             if link.encode() == found[0]:
                 return link
         raise MalformedError(

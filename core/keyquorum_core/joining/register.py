@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, REFUSAL, ROSTER, Document, read_members, read_refusal
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.sponsor import Sponsor, sponsor_words
+from keyquorum_core.joining.sponsor import Sponsor, sponsor_phrase
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 
@@ -179,7 +179,7 @@ class Register:
         """
         for operator in (each for each in self.requests.values() if each.role == "operator"):
             for digest in self._shown:
-                if sponsor_words(operator, digest) == words:
+                if sponsor_phrase(operator, digest) == words:
                     return Sponsor(operator, digest, asked_at)
         found = Sponsor(self.find(words, "operator"), "", asked_at)
         # This only explains the refusal early. A board that hides the rosters now gains nothing.

@@ -18,7 +18,7 @@ _FOUNDING_SECONDS: Final = 3600
 """A first roster may be this much older than the request of a founding member."""
 
 
-def sponsor_words(operator: JoinRequest, roster: str) -> str:
+def sponsor_phrase(operator: JoinRequest, roster: str) -> str:
     """The words that an operator reads to a new member. ``roster`` is the present roster's digest, or empty before the
     first roster."""
     if not roster:

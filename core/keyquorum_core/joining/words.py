@@ -39,7 +39,7 @@ def words_of(digest: str) -> str:
     return " ".join(WORDS[byte] for byte in bytes.fromhex(digest)[:_COUNT])
 
 
-def parse_words(text: str, whose: str) -> str:
+def parse_phrase(text: str, whose: str) -> str:
     """Typed words in the form of :func:`words_of`. Ignores case and punctuation. Raises :class:`MalformedError`."""
     typed = re.findall(r"\w+", text.lower())
     if len(typed) != _COUNT:

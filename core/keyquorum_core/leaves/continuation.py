@@ -7,14 +7,14 @@ the last cosigned checkpoint of the old one. A reader that followed the old log 
 from __future__ import annotations
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import Continuation
+from keyquorum_core.leaves.types import SuccessorLedgerEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogKeys, log_name, origin_digest
 
 
-def continue_from(log: LogKeys, last: Checkpoint, now: int) -> Continuation:
+def continue_from(log: LogKeys, last: Checkpoint, now: int) -> SuccessorLedgerEntry:
     """The first leaf of a log that continues ``log`` after its last cosigned checkpoint. ``now`` is in unix seconds."""
-    return Continuation(
+    return SuccessorLedgerEntry(
         origin_sha256=origin_digest(log.origin),
         keys_sha256=log_name(log),
         size=last.size,
@@ -23,7 +23,7 @@ def continue_from(log: LogKeys, last: Checkpoint, now: int) -> Continuation:
     )
 
 
-def follow_continuation(first_leaf: bytes, seen: Checkpoint) -> Continuation:
+def follow_successor_ledger(first_leaf: bytes, seen: Checkpoint) -> SuccessorLedgerEntry:
     """Check that the log with this first leaf continues the log of ``seen``, the newest checkpoint that a reader saw.
 
     If ``size`` in the leaf is larger than that of ``seen``, the old log had more leaves than the reader saw, and only a
@@ -32,7 +32,7 @@ def follow_continuation(first_leaf: bytes, seen: Checkpoint) -> Continuation:
     names another root.
     """
     try:
-        leaf = Continuation.parse(first_leaf)
+        leaf = SuccessorLedgerEntry.parse(first_leaf)
     except KeyquorumError:
         raise RefusedError(
             Reason.LEDGER_ORIGIN,

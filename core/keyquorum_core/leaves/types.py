@@ -52,7 +52,7 @@ _Word: TypeAlias = Annotated[str, text("[a-z0-9](?:[a-z0-9-]{0,46}[a-z0-9])?")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LedgerLeaf:
+class LedgerEntry:
     """Base class of all leaves with a version. Raises :class:`MalformedError` (``LEAF``) when a value does not fit the
     kind of its member."""
 
@@ -137,7 +137,7 @@ NO_POLICY: Final = PolicyDecision(NOTHING, 0, NOTHING)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Decided(LedgerLeaf):
+class _Committed(LedgerEntry):
     """A leaf with the three members of a :class:`PolicyDecision`: either all are set, or none."""
 
     policy_sha256: Sha256
@@ -145,14 +145,14 @@ class _Decided(LedgerLeaf):
     decision_sha256: Sha256
 
     def __post_init__(self) -> None:
-        LedgerLeaf.__post_init__(self)
+        LedgerEntry.__post_init__(self)
         absent = (self.policy_sha256 == NOTHING, self.policy_version == 0, self.decision_sha256 == NOTHING)
         if len(set(absent)) != 1:
             raise _bad(self.TYPE, "incomplete policy decision", "policy, version and decision, or none of them", absent)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class JobSubmitted(_Decided):
+class JobSubmitted(_Committed):
     """The coordinator accepted a job. ``owner_sha256`` is the digest of the owner's public identity,
     ``manifest_sha256`` that of the manifest's payload. Classification, export class and regions are copied from the
     manifest."""
@@ -171,7 +171,7 @@ class JobSubmitted(_Decided):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class JobDenied(_Decided):
+class JobDenied(_Committed):
     """A job or a release was refused. The coordinator refuses a submission; then ``intent_sha256`` is :data:`NOTHING`.
     A custodian refuses a release; then ``intent_sha256`` is the hash of the leaf that announced it. ``seat`` says who
     refused, and ``reason`` is the reason code."""
@@ -189,13 +189,13 @@ class JobDenied(_Decided):
     time: _Time
 
     def __post_init__(self) -> None:
-        _Decided.__post_init__(self)
+        _Committed.__post_init__(self)
         if self.seat == "monitor" or (self.seat == "coordinator") != (self.intent_sha256 == NOTHING):
             raise _bad(self.TYPE, "seat and intent_sha256 do not fit", "coordinator, or a release", self.seat)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Telemetry(LedgerLeaf):
+class TelemetryEntry(LedgerEntry):
     """A batch of a worker's telemetry. ``worker_sha256`` is the digest of the key that signed its statement, and
     ``evidence_sha256`` that of the evidence for this key. ``statement_sha256`` is the digest of the signed statement,
     and ``previous_sha256`` that of the previous batch, or :data:`NOTHING` for ``sequence`` 0. ``content_sha256`` is the
@@ -216,13 +216,13 @@ class Telemetry(LedgerLeaf):
     time: _Time
 
     def __post_init__(self) -> None:
-        LedgerLeaf.__post_init__(self)
+        LedgerEntry.__post_init__(self)
         if (self.sequence == 0) != (self.previous_sha256 == NOTHING):
             raise _bad(self.TYPE, "bad chain of batches", "previous_sha256 in each batch but the first", self.sequence)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Result(LedgerLeaf):
+class ResultEntry(LedgerEntry):
     """The end of a job: ``completed``, ``failed``, ``cancelled`` or ``expired``, with a reason code unless completed.
 
     ``statement_sha256`` is the digest of the worker's signed statement, and ``evidence_sha256`` that of the evidence
@@ -242,14 +242,14 @@ class Result(LedgerLeaf):
     time: _Time
 
     def __post_init__(self) -> None:
-        LedgerLeaf.__post_init__(self)
+        LedgerEntry.__post_init__(self)
         completed = self.outcome == "completed"
         if completed != (self.reason == "") or (completed and self.statement_sha256 == NOTHING):
             raise _bad(self.TYPE, "bad outcome", "a reason, or completed with a worker's statement", self.outcome)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ResultOfRanks(Result):
+class ResultOfRanks(ResultEntry):
     """Version 2, for a job on several machines that has a statement. ``ranks_evidence_sha256`` has the digest of each
     rank's evidence, in their order, or :data:`NOTHING` if its release is not on record. ``development`` is true if it
     is so for any rank."""
@@ -259,7 +259,7 @@ class ResultOfRanks(Result):
     ranks_evidence_sha256: Annotated[tuple[str, ...], sequence(text("[0-9a-f]{64}"), MAX_NODES)]
 
     def __post_init__(self) -> None:
-        Result.__post_init__(self)
+        ResultEntry.__post_init__(self)
         ranks = self.ranks_evidence_sha256
         if len(ranks) < 2:
             raise _bad(self.TYPE, "too few ranks", "at least 2", len(ranks))
@@ -272,7 +272,7 @@ class ResultOfRanks(Result):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ceremony(LedgerLeaf):
+class Ceremony(LedgerEntry):
     """The end of a ceremony. ``certificate_sha256`` is the digest of the document that the custodians signed at the
     end: an epoch certificate or receipts. A ceremony that was given up has :data:`NOTHING` and a reason instead."""
 
@@ -289,13 +289,13 @@ class Ceremony(LedgerLeaf):
     time: _Time
 
     def __post_init__(self) -> None:
-        LedgerLeaf.__post_init__(self)
+        LedgerEntry.__post_init__(self)
         if (self.certificate_sha256 == NOTHING) != (self.reason != ""):
             raise _bad(self.TYPE, "certificate and reason do not fit", "a certificate, or a reason", self.reason)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RosterInUse(LedgerLeaf):
+class RosterInUseEntry(LedgerEntry):
     """The coordinator started to use a roster. ``roster_sha256`` is the digest of the roster's payload."""
 
     TYPE: ClassVar[str] = "roster"
@@ -308,7 +308,7 @@ class RosterInUse(LedgerLeaf):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Revocation(LedgerLeaf):
+class RevocationEntry(LedgerEntry):
     """The operators revoked something: a ``worker``, ``hardware``, a ``key``, an ``owner``, a ``job`` …
     ``subject_sha256`` is the digest of its name in the operators' document, which ``document_sha256`` and
     ``document_version`` identify."""
@@ -323,7 +323,7 @@ class Revocation(LedgerLeaf):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Drill(LedgerLeaf):
+class DrillEntry(LedgerEntry):
     """A drill. ``report_sha256`` is the digest of the signed report, ``duration_ms`` the measured time."""
 
     TYPE: ClassVar[str] = "drill"
@@ -336,7 +336,7 @@ class Drill(LedgerLeaf):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Alarm(LedgerLeaf):
+class AlarmEntry(LedgerEntry):
     """An alarm: ``fork``, ``rollback``, ``log-stalled``, ``unlogged-release`` … ``evidence_sha256`` is the digest of
     the proof; for a fork, the two signed checkpoints."""
 
@@ -349,7 +349,7 @@ class Alarm(LedgerLeaf):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Continuation(LedgerLeaf):
+class SuccessorLedgerEntry(LedgerEntry):
     """The first leaf of a log that continues another one, which lost leaves permanently.
 
     ``origin_sha256`` and ``keys_sha256`` are the digests of the old log's origin and of its encoded verifier keys.
@@ -364,13 +364,13 @@ class Continuation(LedgerLeaf):
     time: _Time
 
     def __post_init__(self) -> None:
-        LedgerLeaf.__post_init__(self)
+        LedgerEntry.__post_init__(self)
         if (self.size == 0) != (self.root_sha256 == NOTHING):
             raise _bad(self.TYPE, "size and root do not fit", "the root of a tree with entries", self.size)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Run(LedgerLeaf):
+class Run(LedgerEntry):
     """A worker key gets granted data for a job, under a grant that limits its runs. Custodians count these leaves."""
 
     TYPE: ClassVar[str] = "run"
@@ -382,7 +382,7 @@ class Run(LedgerLeaf):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Change(LedgerLeaf):
+class ChangeEntry(LedgerEntry):
     """A signed document that may change what is in force (:mod:`keyquorum_core.changes`). ``content_sha256`` is the
     digest of its envelope, which is not public. ``topic_sha256`` is the tag of its topic, and ``kind`` the topic's
     kind."""
@@ -395,31 +395,31 @@ class Change(LedgerLeaf):
     time: _Time
 
 
-_TYPES: Final[dict[str, type[LedgerLeaf]]] = {
+_TYPES: Final[dict[str, type[LedgerEntry]]] = {
     leaf.TYPE: leaf
     for leaf in (
-        JobSubmitted, JobDenied, Telemetry, Result, Ceremony, RosterInUse, Revocation, Drill, Alarm, Continuation, Run,
-        Change,
+        JobSubmitted, JobDenied, TelemetryEntry, ResultEntry, Ceremony, RosterInUseEntry, RevocationEntry, DrillEntry, AlarmEntry, SuccessorLedgerEntry, Run,
+        ChangeEntry,
     )
 }  # fmt: skip
 LEAF_TYPES: Final = frozenset({*_TYPES, protocol.LEAF_TYPE})
 """All values of a leaf's ``type``."""
 
 
-def custodian_seat(custodian_id: str) -> str:
+def custodian_decision_point(custodian_id: str) -> str:
     """The ``seat`` of a custodian in a leaf."""
     return f"custodian/{custodian_id}"
 
 
-def parse_leaf(data: bytes) -> LedgerLeaf | protocol.Leaf:
+def parse_ledger_entry(data: bytes) -> LedgerEntry | protocol.ReleaseEntry:
     """Reads a leaf of any type. Raises :class:`MalformedError`: ``UNSUPPORTED`` for an unknown type or version."""
     # The type's own parser checks everything, so this only has to find the right one for a valid leaf.
     found = data[:MAX_LEAF].partition(b'"type":"')[2].partition(b'"')[0].decode("latin-1")
     if found not in LEAF_TYPES:
         found = Fields(loads(data, "leaf", max_bytes=MAX_LEAF, max_depth=2), "leaf").text("type", max_length=40)
     if found == protocol.LEAF_TYPE:
-        return protocol.Leaf.parse(data)
-    if found == Result.TYPE and data.endswith(b'"version":2}'):
+        return protocol.ReleaseEntry.parse(data)
+    if found == ResultEntry.TYPE and data.endswith(b'"version":2}'):
         return ResultOfRanks.parse(data)
     if found not in _TYPES:
         raise MalformedError(

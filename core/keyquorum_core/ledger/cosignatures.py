@@ -23,7 +23,7 @@ from keyquorum_core.encoding.transcript import u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.merkle import HASH_SIZE, MAX_SIZE
-from keyquorum_core.ledger.notes import Note, NoteSignature
+from keyquorum_core.ledger.notes import NoteSignature, SignedNote
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey, check_key_name
 from keyquorum_core.ledger.witness_keys import WitnessKeys
 from keyquorum_core.times import moment
@@ -195,7 +195,7 @@ class Cosigner:
 
 
 @dataclass(frozen=True, slots=True)
-class Witnessed:
+class Cosigners:
     """The witnesses that cosigned a checkpoint. Only those in ``current`` count.
 
     Each mapping has the time of the witness's older signature in POSIX seconds, by the name of the witness. A witness
@@ -210,14 +210,14 @@ class Witnessed:
 
 
 def witnessed(
-    note: Note,
+    note: SignedNote,
     checkpoint: Checkpoint,
     witnesses: Mapping[str, Sequence[VerifierKey]],
     *,
     now: int,
     oldest: int,
     skew: int = CLOCK_SKEW,
-) -> Witnessed:
+) -> Cosigners:
     """Find the witnesses that cosigned ``checkpoint`` with *all* their keys, from ``oldest`` to ``now`` + ``skew``.
 
     ``checkpoint`` is the parsed text of ``note``. If ``oldest`` is 0, cosignatures of any age count. Raises
@@ -242,4 +242,4 @@ def witnessed(
             stale[witness] = min(times)
         else:
             current[witness] = min(times)
-    return Witnessed(*groups)
+    return Cosigners(*groups)

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.cosignatures import sign_ml_dsa_44, signing_keys, verify_signature
-from keyquorum_core.ledger.notes import Note, NoteSignature, parse_note
+from keyquorum_core.ledger.notes import NoteSignature, SignedNote, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.times import moment
 
@@ -84,7 +84,7 @@ class SignedCheckpoint:
     """
 
     checkpoint: Checkpoint
-    note: Note
+    note: SignedNote
     signed_at: int
 
     def with_signatures(self, *signatures: NoteSignature) -> SignedCheckpoint:
@@ -101,10 +101,10 @@ def bare(signed: SignedCheckpoint) -> SignedCheckpoint:
     own = tuple(line for line in signed.note.signatures if line.name == signed.checkpoint.origin)
     if own == signed.note.signatures:
         return signed
-    return SignedCheckpoint(signed.checkpoint, Note(signed.note.text, own), signed.signed_at)
+    return SignedCheckpoint(signed.checkpoint, SignedNote(signed.note.text, own), signed.signed_at)
 
 
-def verify_log_lines(note: Note, checkpoint: Checkpoint, keys: Iterable[VerifierKey]) -> int:
+def verify_log_lines(note: SignedNote, checkpoint: Checkpoint, keys: Iterable[VerifierKey]) -> int:
     """Verify that a log signed with all its ``keys``. Returns the latest time in the signatures, or 0 if none has one.
 
     Raises :class:`RefusedError` (``SIGNATURE_MISSING`` or ``SIGNATURE``).
@@ -143,7 +143,7 @@ def open_checkpoint(data: bytes, log: LogKeys) -> SignedCheckpoint:
     signed_at, ids = verify_log_lines(note, checkpoint, keys), {key.key_id for key in keys}
     # Anyone could add lines with the log's name, until no cosignature fits into the note.
     lines = tuple(line for line in note.signatures if line.name != log.origin or line.key_id in ids)
-    return SignedCheckpoint(checkpoint, note if lines == note.signatures else Note(note.text, lines), signed_at)
+    return SignedCheckpoint(checkpoint, note if lines == note.signatures else SignedNote(note.text, lines), signed_at)
 
 
 class LogSigner:
@@ -195,7 +195,7 @@ class LogSigner:
         text, key = checkpoint.text(), self._keys.ed25519
         first = NoteSignature(key.name, key.key_id, self._ed25519.sign(text))
         second = sign_ml_dsa_44(self._keys.ml_dsa_44, self._ml_dsa_44, checkpoint, now)
-        return SignedCheckpoint(checkpoint, Note(text, (first, second)), now)
+        return SignedCheckpoint(checkpoint, SignedNote(text, (first, second)), now)
 
     def __repr__(self) -> str:
         return f"LogSigner({self.origin})"

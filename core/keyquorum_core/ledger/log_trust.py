@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.deciding import decisions, is_deciding
+from keyquorum_core.deciding import decisions, is_commit_quorum
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
-from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Witnessed, witnessed
+from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Cosigners, witnessed
 from keyquorum_core.ledger.log_keys import LogKeys, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.quorum import Quorum
@@ -96,13 +96,13 @@ class LogTrust:
             signed, self.look(signed, now=now, oldest=oldest, skew=skew), now=now, oldest=oldest, skew=skew
         )
 
-    def look(self, signed: SignedCheckpoint, *, now: int, oldest: int = 0, skew: int = CLOCK_SKEW) -> Witnessed:
+    def look(self, signed: SignedCheckpoint, *, now: int, oldest: int = 0, skew: int = CLOCK_SKEW) -> Cosigners:
         """Find the custodians and independent witnesses that cosigned. Raises :class:`RefusedError` (``SIGNATURE``)."""
         witnesses = {**self.witnesses, **self.independent}
         return witnessed(signed.note, signed.checkpoint, witnesses, now=now, oldest=oldest, skew=skew)
 
     def judge(
-        self, signed: SignedCheckpoint, seen: Witnessed, *, now: int, oldest: int = 0, skew: int = CLOCK_SKEW
+        self, signed: SignedCheckpoint, seen: Cosigners, *, now: int, oldest: int = 0, skew: int = CLOCK_SKEW
     ) -> QuorumCheckpoint:
         """Check that the custodians that :meth:`look` found are a quorum.
 
@@ -118,7 +118,7 @@ class LogTrust:
                 break
         return QuorumCheckpoint(signed, current, current[counted[-1]])
 
-    def _refusal(self, seen: Witnessed, now: int, oldest: int, skew: int) -> RefusedError:
+    def _refusal(self, seen: Cosigners, now: int, oldest: int, skew: int) -> RefusedError:
         untimely = self.quorum.is_qualified({*seen.current, *seen.stale, *seen.early})
         found = [
             f"{name} at {moment(time)}"
@@ -150,7 +150,7 @@ class LogTrust:
         """
         found = set(names)
         if not self.independent:
-            return is_deciding(self.quorum, found)
+            return is_commit_quorum(self.quorum, found)
         return len(found & self.independent.keys()) >= self.needed or found >= set(self.quorum.ids)
 
     def decided_at(self, times: Mapping[str, int]) -> int:

@@ -65,7 +65,7 @@ class NoteSignature:
 
 
 @dataclass(frozen=True)
-class Note:
+class SignedNote:
     """A text with signatures that are not verified. ``text`` has the signed bytes, including the last newline."""
 
     text: bytes
@@ -78,14 +78,14 @@ class Note:
                 return signature
         return None
 
-    def with_signatures(self, *signatures: NoteSignature) -> Note:
+    def with_signatures(self, *signatures: NoteSignature) -> SignedNote:
         """A copy with more signatures. They replace those with the same name and key id.
 
         Raises :class:`MalformedError` (``TOO_LARGE``) for more than 16 signatures.
         """
         lines = {(s.name, s.key_id): s for s in (*self.signatures, *signatures)}
         _check_count(len(lines))
-        return Note(self.text, tuple(lines.values()))
+        return SignedNote(self.text, tuple(lines.values()))
 
     def encode(self) -> bytes:
         return self._encoded
@@ -150,8 +150,8 @@ def parse_signature_lines(data: bytes, what: str = "a list of signatures") -> tu
     return _lines(_text(data, what), what)
 
 
-def parse_note(data: bytes, what: str = "a note") -> Note:
-    """Read a signed note. Each note has only one valid encoding, the output of :meth:`Note.encode`.
+def parse_note(data: bytes, what: str = "a note") -> SignedNote:
+    """Read a signed note. Each note has only one valid encoding, the output of :meth:`SignedNote.encode`.
 
     Raises :class:`MalformedError` with one of these reasons:
 
@@ -167,11 +167,11 @@ def parse_note(data: bytes, what: str = "a note") -> Note:
 
 
 @lru_cache(maxsize=1)  # the note of a proof is read for its size, and then for its signatures
-def _parse_last(data: bytes) -> Note:
+def _parse_last(data: bytes) -> SignedNote:
     return _parse(data, "a note")
 
 
-def _parse(data: bytes, what: str) -> Note:
+def _parse(data: bytes, what: str) -> SignedNote:
     text = _text(data, what)
     body, separator, rest = text.rpartition("\n\n")
     if not separator or not rest:
@@ -181,4 +181,4 @@ def _parse(data: bytes, what: str) -> Note:
             expected="a text, an empty line, signature lines",
             actual="no empty line" if not separator else "nothing after the last empty line",
         )
-    return Note((body + "\n").encode(), _lines(rest, what))
+    return SignedNote((body + "\n").encode(), _lines(rest, what))

@@ -20,9 +20,9 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
-from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Witnessed, witnessed
+from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Cosigners, witnessed
 from keyquorum_core.ledger.log_keys import LogKeys, verify_log_lines
-from keyquorum_core.ledger.notes import Note, parse_note
+from keyquorum_core.ledger.notes import SignedNote, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.times import between, moment
 
@@ -40,7 +40,7 @@ _WITNESS_TYPES: Final = (SignatureType.ED25519_COSIGNATURE, SignatureType.ML_DSA
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class WitnessGroup:
     """A group of witnesses and other groups. It has cosigned if at least ``threshold`` of its ``members`` have."""
 
     threshold: int
@@ -55,7 +55,7 @@ class WitnessedCheckpoint:
     """
 
     checkpoint: Checkpoint
-    note: Note
+    note: SignedNote
     times: Mapping[str, int]
 
 
@@ -65,7 +65,7 @@ class _Reader:
     def __init__(self) -> None:
         self.logs: list[VerifierKey] = []
         self.witnesses: dict[str, VerifierKey] = {}
-        self.groups: dict[str, Group] = {}
+        self.groups: dict[str, WitnessGroup] = {}
         self.urls: dict[str, str] = {}
         self.quorum = ""
         self._members: set[str] = set()
@@ -113,7 +113,7 @@ class _Reader:
         words = {"all": len(members), "any": 1}
         if threshold not in words and (not _NUMBER.fullmatch(threshold) or int(threshold) > len(members)):
             raise _bad(f"bad threshold of group {name[:64]!a}", f"all, any or 1…{len(members)}", threshold)
-        self.groups[name] = Group(words.get(threshold) or int(threshold), members)
+        self.groups[name] = WitnessGroup(words.get(threshold) or int(threshold), members)
 
     def _define(self, name: str) -> None:
         if name == "none" or name in self.witnesses or name in self.groups:
@@ -141,7 +141,7 @@ class WitnessPolicy:
 
     logs: tuple[VerifierKey, ...]
     witnesses: Mapping[str, VerifierKey]
-    groups: Mapping[str, Group]
+    groups: Mapping[str, WitnessGroup]
     quorum: str
     urls: Mapping[str, str]
 
@@ -220,7 +220,7 @@ class WitnessPolicy:
         return WitnessedCheckpoint(checkpoint, note, self.check(note, checkpoint, now=now, oldest=oldest, skew=skew))
 
     def check(
-        self, note: Note, checkpoint: Checkpoint, *, now: int, oldest: int, skew: int = CLOCK_SKEW
+        self, note: SignedNote, checkpoint: Checkpoint, *, now: int, oldest: int, skew: int = CLOCK_SKEW
     ) -> dict[str, int]:
         """Verify only the cosignatures. Returns the time of each current one, by witness.
 
@@ -237,7 +237,7 @@ class WitnessPolicy:
             raise self._refusal(seen, now, oldest, skew)
         return dict(seen.current)
 
-    def _refusal(self, seen: Witnessed, now: int, oldest: int, skew: int) -> RefusedError:
+    def _refusal(self, seen: Cosigners, now: int, oldest: int, skew: int) -> RefusedError:
         untimely = self.is_met_by({*seen.current, *seen.stale, *seen.early})
         found = [
             f"{name} at {moment(time)}"

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final, NamedTuple
 
-from keyquorum_core.changes.state import Effect, State, roster_in_force
+from keyquorum_core.changes.state import Effect, LedgerState, roster_in_force
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.encoding.members import CustodianId, Sha256, check_members, read_members, text, texts
 from keyquorum_core.encoding.names import KEY_ID
@@ -86,12 +86,12 @@ class OldEpochs:
         return read_members(OldEpochs, Fields(dict(change.body), KIND))
 
 
-def _is_due(state: State) -> bool:
+def _is_due(state: LedgerState) -> bool:
     """Whether the cluster was upgraded, and its epochs are not imported yet."""
     return state.newest(UPGRADED) is not None and state.newest(IMPORTED) is None
 
 
-def judge_list(content: bytes, state: State) -> Effect:
+def judge_list(content: bytes, state: LedgerState) -> Effect:
     """The rule for these lists."""
     roster, change = roster_in_force(state), peek_bulletin(content)
     found = OldEpochs.read(change)

@@ -29,31 +29,113 @@ MODULES: Final = {
     "keyquorum_core.policy.scenarios": "keyquorum_core.offline.policy.scenarios",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "keyquorum_core.attestation.findings": {
+        "Finding": "keyquorum_core.attestation.findings:AppraisalFinding",
+    },
+    "keyquorum_core.attestation.formats.collateral_files": {
+        "Span": "keyquorum_core.attestation.formats.collateral_files:ValidityPeriod",
+    },
+    "keyquorum_core.attestation.inventory": {
+        "Machine": "keyquorum_core.attestation.inventory:InventoryMachine",
+    },
+    "keyquorum_core.attestation.naming": {
+        "Claimed": "keyquorum_core.attestation.naming:UnverifiedEvidence",
+    },
+    "keyquorum_core.attestation.nitro.document": {
+        "Document": "keyquorum_core.attestation.nitro.document:NitroDocument",
+    },
     "keyquorum_core.attestation.nitro.verify": {
-        "Document": "keyquorum_core.attestation.nitro.document:Document",
+        "Document": "keyquorum_core.attestation.nitro.document:NitroDocument",
         "parse_document": "keyquorum_core.attestation.nitro.document:parse_document",
+    },
+    "keyquorum_core.attestation.nvidia.certificates": {
+        "Certificate": "keyquorum_core.attestation.nvidia.certificates:NvidiaCertificate",
+        "Device": "keyquorum_core.attestation.nvidia.certificates:CertifiedDevice",
     },
     "keyquorum_core.attestation.nvidia.ocsp": {
         "MAX_AGE": "keyquorum_core.attestation.formats.collateral_files:MAX_OCSP_AGE",
+        "Revocation": "keyquorum_core.attestation.nvidia.ocsp:OcspStatus",
+    },
+    "keyquorum_core.attestation.nvidia.report": {
+        "Block": "keyquorum_core.attestation.nvidia.report:MeasurementBlock",
+        "Report": "keyquorum_core.attestation.nvidia.report:GpuReport",
     },
     "keyquorum_core.attestation.nvidia.verify": {
-        "Report": "keyquorum_core.attestation.nvidia.report:Report",
+        "Report": "keyquorum_core.attestation.nvidia.report:GpuReport",
         "parse_report": "keyquorum_core.attestation.nvidia.report:parse_report",
         "read_report": "keyquorum_core.attestation.nvidia.report:read_report",
     },
     "keyquorum_core.attestation.services": {
         "MAX_TOKEN": "keyquorum_core.attestation.formats.jwt:MAX_TOKEN",
-        "Token": "keyquorum_core.attestation.formats.jwt:Token",
+        "Service": "keyquorum_core.attestation.services:AttestationService",
+        "Token": "keyquorum_core.attestation.formats.jwt:WebToken",
+    },
+    "keyquorum_core.attestation.sev_snp.certificates": {
+        "Endorsement": "keyquorum_core.attestation.sev_snp.certificates:ChipEndorsement",
     },
     "keyquorum_core.attestation.sev_snp.reference": {
         "PLATFORM_INFO": "keyquorum_core.attestation.sev_snp.bits:PLATFORM_INFO",
     },
+    "keyquorum_core.attestation.sev_snp.report": {
+        "Report": "keyquorum_core.attestation.sev_snp.report:SnpReport",
+    },
+    "keyquorum_core.attestation.sev_snp.verify": {
+        "Report": "keyquorum_core.attestation.sev_snp.verify:SnpReport",
+    },
+    "keyquorum_core.attestation.tdx.collateral": {
+        "Chain": "keyquorum_core.attestation.tdx.collateral:ChainRoot",
+    },
+    "keyquorum_core.attestation.tdx.event_log": {
+        "Event": "keyquorum_core.attestation.tdx.event_log:RtmrEvent",
+    },
+    "keyquorum_core.attestation.tdx.quote": {
+        "Quote": "keyquorum_core.attestation.tdx.quote:TdxQuote",
+    },
+    "keyquorum_core.attestation.tdx.verify": {
+        "Quote": "keyquorum_core.attestation.tdx.verify:TdxQuote",
+        "VerifiedQuote": "keyquorum_core.attestation.tdx.verify:VerifiedTdxQuote",
+    },
+    "keyquorum_core.attestation.tpm2.certificate": {
+        "Certificate": "keyquorum_core.attestation.tpm2.certificate:TpmCertificate",
+    },
+    "keyquorum_core.attestation.tpm2.enrolment": {
+        "Candidate": "keyquorum_core.attestation.tpm2.enrolment:EnrolmentCandidate",
+    },
     "keyquorum_core.attestation.tpm2.event_log": {
+        "Event": "keyquorum_core.attestation.tpm2.event_log:PcrEvent",
         "MAX_EVENT_LOG_BYTES": "keyquorum_core.attestation.formats.tcg_event_log:MAX_EVENT_LOG_BYTES",
+    },
+    "keyquorum_core.attestation.tpm2.structures": {
+        "Quote": "keyquorum_core.attestation.tpm2.structures:TpmQuote",
+        "Scheme": "keyquorum_core.attestation.tpm2.structures:SignatureScheme",
+    },
+    "keyquorum_core.attestation.tpm2.verify": {
+        "VerifiedQuote": "keyquorum_core.attestation.tpm2.verify:VerifiedTpmQuote",
+    },
+    "keyquorum_core.backup.checks": {
+        "Checked": "keyquorum_core.backup.checks:CheckedBackup",
     },
     "keyquorum_core.backup.file": {
         "Opening": "keyquorum_core.backup.file:BackupOpening",
         "Statement": "keyquorum_core.backup.file:BackupStatement",
+    },
+    "keyquorum_core.backup.records": {
+        "Record": "keyquorum_core.backup.records:BackupBodyRecord",
+    },
+    "keyquorum_core.backup.testimony": {
+        "Known": "keyquorum_core.backup.testimony:CustodianKnowledge",
+        "Testimony": "keyquorum_core.backup.testimony:RecoveryStatement",
+    },
+    "keyquorum_core.ceremony.make": {
+        "KeptSeed": "keyquorum_core.ceremony.make:RetainedSeed",
+    },
+    "keyquorum_core.ceremony.statements": {
+        "Statement": "keyquorum_core.ceremony.statements:CeremonyStatement",
+    },
+    "keyquorum_core.ceremony.states": {
+        "Kind": "keyquorum_core.ceremony.states:CeremonyKind",
+        "State": "keyquorum_core.ceremony.states:CeremonyState",
+        "Step": "keyquorum_core.ceremony.states:CeremonyStep",
     },
     "keyquorum_core.collateral.bundle": {
         "Bundle": "keyquorum_core.collateral.bundle:CollateralBundle",
@@ -70,12 +152,36 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "code_digest": "keyquorum_core.datasets.code:code_digest",
     },
     "keyquorum_core.datasets.header": {
+        "Description": "keyquorum_core.datasets.header:DataSetDescription",
         "Header": "keyquorum_core.datasets.header:DataSetHeader",
     },
+    "keyquorum_core.datasets.listing": {
+        "Entry": "keyquorum_core.datasets.listing:ListedFile",
+    },
+    "keyquorum_core.datasets.parts": {
+        "Parts": "keyquorum_core.datasets.parts:DataSetParts",
+    },
+    "keyquorum_core.datasets.sealing_key": {
+        "Endorsement": "keyquorum_core.datasets.sealing_key:SealingKeyEndorsement",
+    },
+    "keyquorum_core.deciding": {
+        "Decisions": "keyquorum_core.deciding:CommitQuorums",
+        "is_deciding": "keyquorum_core.deciding:is_commit_quorum",
+        "meets_deciding_sets": "keyquorum_core.deciding:meets_commit_quorums",
+    },
     "keyquorum_core.drill_report": {
+        "Check": "keyquorum_core.drill_report:DrillCheck",
         "Outcome": "keyquorum_core.drill_report:DrillOutcome",
+        "Part": "keyquorum_core.drill_report:DrillPart",
         "open_report": "keyquorum_core.legacy.signing_functions:open_report",
         "sign_report": "keyquorum_core.legacy.signing_functions:sign_report",
+    },
+    "keyquorum_core.encoding.members": {
+        "Kind": "keyquorum_core.encoding.members:FieldKind",
+    },
+    "keyquorum_core.encoding.streams": {
+        "Sink": "keyquorum_core.encoding.streams:ByteSink",
+        "Source": "keyquorum_core.encoding.streams:ByteSource",
     },
     "keyquorum_core.job.data_notice": {
         "NOTICE_RECEIPT_TYPE": "keyquorum_core.legacy.signed_notices:NOTICE_RECEIPT_TYPE",
@@ -87,6 +193,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "sign_receipt": "keyquorum_core.legacy.signed_notices:sign_receipt",
     },
     "keyquorum_core.job.manifest": {
+        "Opening": "keyquorum_core.job.manifest:KeyCommitment",
         "sign_opening": "keyquorum_core.legacy.signing_functions:sign_opening",
     },
     "keyquorum_core.job.options": {
@@ -102,16 +209,57 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "ANYWHERE": "keyquorum_core.job.basics:ANYWHERE",
     },
     "keyquorum_core.job.statements": {
+        "Opening": "keyquorum_core.job.statements:KeyCommitment",
         "sign_opening": "keyquorum_core.legacy.signing_functions:sign_opening",
+    },
+    "keyquorum_core.job.telemetry": {
+        "Chain": "keyquorum_core.job.telemetry:TelemetryChain",
+        "Record": "keyquorum_core.job.telemetry:TelemetryEvent",
+    },
+    "keyquorum_core.joining.link": {
+        "Link": "keyquorum_core.joining.link:BoardLink",
+    },
+    "keyquorum_core.joining.words": {
+        "parse_words": "keyquorum_core.joining.words:parse_phrase",
+    },
+    "keyquorum_core.leaves.continuation": {
+        "follow_continuation": "keyquorum_core.leaves.continuation:follow_successor_ledger",
+    },
+    "keyquorum_core.leaves.types": {
+        "Alarm": "keyquorum_core.leaves.types:AlarmEntry",
+        "Continuation": "keyquorum_core.leaves.types:SuccessorLedgerEntry",
+        "Drill": "keyquorum_core.leaves.types:DrillEntry",
+        "LedgerLeaf": "keyquorum_core.leaves.types:LedgerEntry",
+        "Result": "keyquorum_core.leaves.types:ResultEntry",
+        "Revocation": "keyquorum_core.leaves.types:RevocationEntry",
+        "RosterInUse": "keyquorum_core.leaves.types:RosterInUseEntry",
+        "Telemetry": "keyquorum_core.leaves.types:TelemetryEntry",
+        "custodian_seat": "keyquorum_core.leaves.types:custodian_decision_point",
+        "parse_leaf": "keyquorum_core.leaves.types:parse_ledger_entry",
+    },
+    "keyquorum_core.ledger.cosignatures": {
+        "Witnessed": "keyquorum_core.ledger.cosignatures:Cosigners",
+    },
+    "keyquorum_core.ledger.notes": {
+        "Note": "keyquorum_core.ledger.notes:SignedNote",
     },
     "keyquorum_core.ledger.tiles": {
         "Bundle": "keyquorum_core.ledger.tiles:EntryBundle",
     },
+    "keyquorum_core.ledger.witness_policy": {
+        "Group": "keyquorum_core.ledger.witness_policy:WitnessGroup",
+    },
     "keyquorum_core.offline.policy.analyze": {
         "Finding": "keyquorum_core.offline.policy.analyze:PolicyFinding",
     },
+    "keyquorum_core.offline.policy.controls": {
+        "Control": "keyquorum_core.offline.policy.controls:ClassificationControls",
+    },
     "keyquorum_core.offline.policy.scenarios": {
         "Outcome": "keyquorum_core.offline.policy.scenarios:ScenarioOutcome",
+    },
+    "keyquorum_core.offline.verdicts.verdict": {
+        "Verdict": "keyquorum_core.offline.verdicts.verdict:EvidenceVerdict",
     },
     "keyquorum_core.operators.bulletin": {
         "Kind": "keyquorum_core.operators.bulletin:BulletinKind",
@@ -125,8 +273,20 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "make_card": "keyquorum_core.operators.enrolment:make_card",
         "open_card": "keyquorum_core.operators.enrolment:open_card",
     },
+    "keyquorum_core.policy.engine": {
+        "Decision": "keyquorum_core.policy.engine:CedarDecision",
+    },
+    "keyquorum_core.policy.facts": {
+        "Request": "keyquorum_core.policy.facts:PolicyRequest",
+        "Seat": "keyquorum_core.policy.facts:DecidingRole",
+    },
+    "keyquorum_core.policy.seat": {
+        "Documents": "keyquorum_core.policy.seat:PolicyDocuments",
+        "PolicySeat": "keyquorum_core.policy.seat:PolicyDecisionPoint",
+    },
     "keyquorum_core.release.answers": {
         "by_custodian": "keyquorum_core.causes:by_custodian",
+        "check_leaf": "keyquorum_core.release.answers:check_ledger_entry",
     },
     "keyquorum_core.release.key_request": {
         "Asked": "keyquorum_core.release.key_request:SignedRequest",
@@ -135,6 +295,13 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "peek_asked": "keyquorum_core.release.key_request:peek_request",
     },
     "keyquorum_core.release.protocol": {
+        "Answer": "keyquorum_core.release.protocol:CustodianAnswer",
+        "Leaf": "keyquorum_core.release.protocol:ReleaseEntry",
+        "Share": "keyquorum_core.release.protocol:ReleaseShare",
+        "Window": "keyquorum_core.release.protocol:WindowStatement",
         "sign_window": "keyquorum_core.legacy.signing_functions:sign_window",
+    },
+    "keyquorum_core.rule": {
+        "Node": "keyquorum_core.rule:RuleNode",
     },
 }

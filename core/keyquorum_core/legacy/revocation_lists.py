@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Annotated, Final
 
-from keyquorum_core.changes.state import Effect, State, require_predecessor, roster_in_force
+from keyquorum_core.changes.state import Effect, LedgerState, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic, number
 from keyquorum_core.crypto.signing import PublicIdentity, open_envelope
 from keyquorum_core.encoding.members import TRUE, CustodianId, Time, check_members, optional, read_members, text, texts
@@ -73,7 +73,7 @@ class RevocationList:
         return read_members(RevocationList, Fields(dict(change.body), KIND))
 
 
-def judge_list(content: bytes, state: State) -> Effect:
+def judge_list(content: bytes, state: LedgerState) -> Effect:
     """The rule for these lists."""
     roster, change = roster_in_force(state), peek_bulletin(content)
     found = RevocationList.read(change)
@@ -82,7 +82,7 @@ def judge_list(content: bytes, state: State) -> Effect:
     verify_bulletin(content, KIND, signer, 1, cluster=roster.cluster)
     # The list leaves out what its earlier parts had. In another history, they may be missing.
     require_predecessor(change, state.newest(found.topic))
-    marks = dict.fromkeys(_marks_of_entries(found, roster, state), "")
+    marks = dict.fromkeys(_derived_entries(found, roster, state), "")
     lists = {found.custodian: found}
     for each in roster.custodians:
         if each.id not in lists and (other := list_of(state, each.id, each.identity)) is not None:
@@ -97,7 +97,7 @@ def judge_list(content: bytes, state: State) -> Effect:
     return Effect(found.topic, change.digest, str(found.since), marks)
 
 
-def _marks_of_entries(found: RevocationList, roster: Roster, state: State) -> Iterator[Topic]:
+def _derived_entries(found: RevocationList, roster: Roster, state: LedgerState) -> Iterator[Topic]:
     others, quorum = {each.id: each.identity.fingerprint for each in roster.custodians}, roster.quorum_of()
     signer = others.pop(found.custodian)
     for owner, own_id in (each.split("/") for each in found.revoked):
@@ -110,7 +110,7 @@ def _marks_of_entries(found: RevocationList, roster: Roster, state: State) -> It
             yield revoked(owner, own_id, listed=True)
 
 
-def list_of(state: State, custodian: str, identity: PublicIdentity) -> RevocationList | None:
+def list_of(state: LedgerState, custodian: str, identity: PublicIdentity) -> RevocationList | None:
     """The custodian's newest list in the ledger, if this identity signed it."""
     listed = state.newest(Topic(KIND, custodian))
     if listed is None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.drill_report import DrillReport
 from keyquorum_core.job.provenance import ProvenanceStatement
-from keyquorum_core.job.statements import Opening
-from keyquorum_core.release.protocol import Window
+from keyquorum_core.job.statements import KeyCommitment
+from keyquorum_core.release.protocol import WindowStatement
 
 
 def sign_report(report: DrillReport, identity: Identity) -> bytes:
@@ -25,9 +25,9 @@ def open_provenance(envelope: bytes, owner: PublicIdentity) -> ProvenanceStateme
     return ProvenanceStatement.verify(envelope, owner)
 
 
-def sign_opening(opening: Opening, identity: Identity) -> bytes:
+def sign_opening(opening: KeyCommitment, identity: Identity) -> bytes:
     return opening.sign(identity)
 
 
-def sign_window(window: Window, identity: Identity) -> bytes:
+def sign_window(window: WindowStatement, identity: Identity) -> bytes:
     return window.sign(identity)

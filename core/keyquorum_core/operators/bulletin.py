@@ -42,7 +42,7 @@ MAX_BULLETIN: Final = 8 << 20
 """Largest payload, in bytes."""
 MAX_BULLETIN_ENVELOPE: Final = 12 << 20
 _MAX_DEPTH: Final = 16
-_BODY: Final = when_read(members.Kind("object", lambda value: isinstance(value, dict)))
+_BODY: Final = when_read(members.FieldKind("object", lambda value: isinstance(value, dict)))
 _CANONICAL: Final = set[str]()
 """The digests of the last payloads that passed every check of the parser. A node parses each change several times."""
 _MAX_CANONICAL: Final = 1024

@@ -29,7 +29,7 @@ from keyquorum_core.crypto.signing import (
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import (
     Cluster,
-    Kind,
+    FieldKind,
     Time,
     check_members,
     integer,
@@ -98,8 +98,8 @@ def _read_log_key(members: Fields, name: str) -> LogKeys | None:
     return LogKeys.parse(encoded) if encoded else None
 
 
-_RULE: Final = Kind("a quorum rule", lambda _: True, _read_rule, dict)  # Quorum checks the rule
-_LOG_KEY: Final = Kind(
+_RULE: Final = FieldKind("a quorum rule", lambda _: True, _read_rule, dict)  # Quorum checks the rule
+_LOG_KEY: Final = FieldKind(
     "the keys of a log, or none",
     lambda value: value is None or isinstance(value, LogKeys),
     _read_log_key,

@@ -12,7 +12,16 @@ from typing import Annotated, Final
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import Kind, binary, check_members, named, string, text, when_read, write_members
+from keyquorum_core.encoding.members import (
+    FieldKind,
+    binary,
+    check_members,
+    named,
+    string,
+    text,
+    when_read,
+    write_members,
+)
 from keyquorum_core.encoding.names import CUSTODIAN_ID, PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
@@ -61,13 +70,13 @@ def check_pem(text: str, what: str) -> None:
         raise bad_roster(f"bad {what}", f"one PEM certificate of at most {MAX_PEM} characters")
 
 
-_WITNESS_KEYS: Final = Kind(
+_WITNESS_KEYS: Final = FieldKind(
     "witness keys",
     lambda value: isinstance(value, WitnessKeys),
     lambda members, name: WitnessKeys.parse(members.text(name, max_length=MAX_WITNESS_KEY)),
     WitnessKeys.encode,
 )
-_VERIFIER_KEYS: Final = Kind(
+_VERIFIER_KEYS: Final = FieldKind(
     "verifier keys",
     lambda value: all(isinstance(key, VerifierKey) for key in value),
     lambda members, name: tuple(map(VerifierKey.parse, members.text(name, max_length=MAX_WITNESS_KEY).split(" ")[:3])),

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type, set_apart
-from keyquorum_core.deciding import decisions, is_deciding
+from keyquorum_core.deciding import decisions, is_commit_quorum
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_signed_roster, peek_roster, peek_roster_payload
 from keyquorum_core.operators.roster_entries import RosterCustodian
@@ -47,7 +47,7 @@ def require_consent(envelope: bytes, current: Roster) -> None:
     members |= {each.identity.fingerprint: each.identity for each in current.custodians}
     signed, _ = set_apart(envelope, payload_type, members, "roster", _MAX_ENVELOPE)
     custodians = [each.id for each in current.custodians if each.identity.fingerprint in signed]
-    if not is_deciding(current.quorum_of(), custodians):
+    if not is_commit_quorum(current.quorum_of(), custodians):
         _require_operators(current, signed, "the previous roster")
 
 
@@ -190,7 +190,7 @@ def _open(envelope: bytes, current: Roster) -> _Successor:
     opened, signed = open_signed_roster(rest, people, 1)
     if custodians and len(_signers(current, signed)) < current.operator_threshold:
         check_only_operators_change(current, claimed)
-        _require_deciding(current, custodians)
+        _require_commit_quorum(current, custodians)
     else:
         _require_operators(current, signed, "the previous roster")
         custodians = ()
@@ -214,9 +214,9 @@ def _require_operators(roster: Roster, signed: Sequence[str], whose: str) -> Non
         )
 
 
-def _require_deciding(current: Roster, custodians: Sequence[str]) -> None:
+def _require_commit_quorum(current: Roster, custodians: Sequence[str]) -> None:
     quorum = current.quorum_of()
-    if not is_deciding(quorum, custodians):
+    if not is_commit_quorum(quorum, custodians):
         raise RefusedError(
             Reason.SIGNATURE_MISSING,
             "the custodians who signed the roster are not a commit quorum",

@@ -9,7 +9,7 @@ from typing import Final
 from cedarpy import pst
 
 from keyquorum_core.job.basics import ANYWHERE
-from keyquorum_core.policy.facts import Path, Request
+from keyquorum_core.policy.facts import Path, PolicyRequest
 from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import paths_of, walk
 
@@ -62,7 +62,7 @@ def named_classifications(policies: PolicySet, others: str) -> list[str]:
     return sorted(names)
 
 
-def next_step(policies: PolicySet, request: Request, forbids: Iterable[str]) -> str:
+def next_step(policies: PolicySet, request: PolicyRequest, forbids: Iterable[str]) -> str:
     """The next step after a denial. ``forbids`` are the ids of the forbids that matched."""
     classification = request.value(CLASSIFICATION)
     if not isinstance(classification, str):

@@ -9,20 +9,20 @@ from typing import Final, TypeAlias
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.policy.engine import PolicyEngine
 from keyquorum_core.policy.explain import explain
-from keyquorum_core.policy.facts import Approvals, Request
+from keyquorum_core.policy.facts import ApprovalFacts, PolicyRequest
 from keyquorum_core.policy.policies import Policy
 
-FindApprovals: TypeAlias = Callable[[Collection[str]], tuple[frozenset[str], Iterable[Approvals]]]
+FindApprovals: TypeAlias = Callable[[Collection[str]], tuple[frozenset[str], Iterable[ApprovalFacts]]]
 """Gets the people whom the policies name. Returns those who are not the asker under another name, and their approvals,
 in one group for each reason."""
 _PLACE: Final = ("context", "approvals")
 
 
-def with_approvals(request: Request, approvals: Approvals) -> Request:
+def with_approvals(request: PolicyRequest, approvals: ApprovalFacts) -> PolicyRequest:
     return replace(request, context={**request.context, "approvals": approvals.attrs()})
 
 
-def lacking(seat: str, engine: PolicyEngine, request: Request, people: Collection[str]) -> RefusedError | None:
+def lacking(seat: str, engine: PolicyEngine, request: PolicyRequest, people: Collection[str]) -> RefusedError | None:
     """The error (``APPROVAL``) for a denied request that only lacks approvals. ``people`` could give them.
 
     None if the policies deny the request for another cause, too: no one should be asked in vain."""
@@ -52,9 +52,9 @@ def _reads_approvals(policy: Policy, condition: int | None = None) -> bool:
     return any(path[:2] == _PLACE for path in paths)
 
 
-def _enough(engine: PolicyEngine, request: Request, names: list[str]) -> str:
+def _enough(engine: PolicyEngine, request: PolicyRequest, names: list[str]) -> str:
     words = f"approvals by people among {', '.join(names) or 'no one but the asker'}"
     for count in range(1, len(names)):
-        if engine.decide(with_approvals(request, Approvals(tuple(names[:count]), "any"))).permitted:
+        if engine.decide(with_approvals(request, ApprovalFacts(tuple(names[:count]), "any"))).permitted:
             return f"{words}; for example {' and '.join(names[:count])}"
     return words

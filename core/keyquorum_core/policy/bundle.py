@@ -17,7 +17,7 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 from keyquorum_core.policy.engine import PolicyEngine
-from keyquorum_core.policy.facts import Seat
+from keyquorum_core.policy.facts import DecidingRole
 from keyquorum_core.policy.lists import EXPORT_LIST, SANCTIONS_LIST, ControlledList
 from keyquorum_core.policy.policies import PolicySet, load_policies
 
@@ -77,7 +77,7 @@ class PolicyBundle:
             )
         return PolicyBundle.make(seat, custodians, {str(name): str(text) for name, text in members.items()})
 
-    def check_seat(self, seat: Seat) -> None:
+    def check_seat(self, seat: DecidingRole) -> None:
         """Raise :class:`RefusedError` (``POLICY``) if the bundle is for another seat."""
         ours = self.seat == seat.kind and (seat.kind == "coordinator" or seat.id in self.custodians)
         if not ours:
@@ -90,7 +90,7 @@ class PolicyBundle:
             )
 
 
-def policy_kind(seat: Seat) -> BulletinKind[PolicyEngine]:
+def policy_kind(seat: DecidingRole) -> BulletinKind[PolicyEngine]:
     """The kind of bulletin that contains the policies of ``seat``. Bundles for other seats are refused."""
 
     def read(bulletin: Bulletin) -> PolicyEngine:

@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 import cedarpy
 
 from keyquorum_core.encoding.transcript import H, u64be
-from keyquorum_core.policy.facts import EVERY_CLASSIFICATION, MISSING, Entity, Path, Request
+from keyquorum_core.policy.facts import EVERY_CLASSIFICATION, MISSING, Entity, Path, PolicyRequest
 from keyquorum_core.policy.policies import Policy, PolicySet, handle
 from keyquorum_core.policy.syntax import paths_of
 
@@ -29,7 +29,7 @@ _KEPT_PRINCIPALS: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class CedarDecision:
     """A decision, and the policies that led to it."""
 
     permitted: bool
@@ -94,11 +94,11 @@ class PolicyEngine:
         self._slices: dict[tuple[object, ...], cedarpy.PolicySet] = {}
         self._approving = [(each, names) for each in policies.policies if (names := each.approvers)]
 
-    def approvers(self, request: Request) -> frozenset[str]:
+    def approvers(self, request: PolicyRequest) -> frozenset[str]:
         """The people whom the policies for this request name as approvers."""
         return frozenset(name for each, names in self._approving if self._may_matter(each, request) for name in names)
 
-    def decide(self, request: Request) -> Decision:
+    def decide(self, request: PolicyRequest) -> CedarDecision:
         """Decide a request. This does not raise errors: a policy that fails denies the request."""
         permitted, policies, failed = ask(self._slice(request), request, self._places)
         versions = {
@@ -115,7 +115,7 @@ class PolicyEngine:
             "\n".join(policies).encode(),
             "\n".join(failed).encode(),
         )
-        return Decision(
+        return CedarDecision(
             permitted,
             request.action,
             policies,
@@ -126,7 +126,7 @@ class PolicyEngine:
             digest,
         )
 
-    def decide_afresh(self, request: Request) -> tuple[bool, tuple[str, ...], tuple[str, ...]]:
+    def decide_afresh(self, request: PolicyRequest) -> tuple[bool, tuple[str, ...], tuple[str, ...]]:
         """Let Cedar evaluate all policies for the whole request, without leaving anything out.
 
         Returns whether the request is permitted, the ids of the policies that decided, and the ids of those that
@@ -136,7 +136,7 @@ class PolicyEngine:
 
     # -- what a decision can depend on -------------------------------------------------------------------------------
 
-    def _slice(self, request: Request) -> cedarpy.PolicySet:
+    def _slice(self, request: PolicyRequest) -> cedarpy.PolicySet:
         """The policies that can match, judging by the strings in the request."""
         found: list[object] = [request.action, request.principal.type]
         for path, known in self._compared:
@@ -152,13 +152,13 @@ class PolicyEngine:
         return policies
 
     @staticmethod
-    def _may_matter(policy: Policy, request: Request) -> bool:
+    def _may_matter(policy: Policy, request: PolicyRequest) -> bool:
         if not policy.concerns(request.action, request.principal.type):
             return False
         return all(request.value(path) in values for path, values in policy.equalities.items())
 
 
-def ask(policies: cedarpy.PolicySet, request: Request, places: _Places | None) -> _Outcome:
+def ask(policies: cedarpy.PolicySet, request: PolicyRequest, places: _Places | None) -> _Outcome:
     """Ask Cedar. Only the values at ``places`` are passed to Cedar, or the whole request if ``places`` is None."""
     if places is None:
         principal = _entities(request.principal, request.principal.attrs, request.principal.tags)
@@ -214,7 +214,7 @@ class _Places:
                 self._attrs[head].append(tuple(rest))
         self._principals: dict[str, cedarpy.Entities] = {}
 
-    def principal(self, request: Request) -> cedarpy.Entities:
+    def principal(self, request: PolicyRequest) -> cedarpy.Entities:
         """The principal as a Cedar entity. The result is cached."""
         entity = request.principal
         known = self._principals.get(entity.text)
@@ -226,7 +226,7 @@ class _Places:
             self._principals[entity.text] = known
         return known
 
-    def attrs(self, request: Request, head: str) -> Mapping[str, object]:
+    def attrs(self, request: PolicyRequest, head: str) -> Mapping[str, object]:
         """The attributes that the policies read. ``head`` is ``principal``, ``resource`` or ``context``."""
         out: dict[str, object] = {}
         for names in self._attrs[head]:

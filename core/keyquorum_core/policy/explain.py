@@ -15,8 +15,8 @@ from cedarpy import pst
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.policy.advice import GENERAL, next_step
-from keyquorum_core.policy.engine import Decision, ask
-from keyquorum_core.policy.facts import MISSING, Path, Request, Seat
+from keyquorum_core.policy.engine import CedarDecision, ask
+from keyquorum_core.policy.facts import MISSING, DecidingRole, Path, PolicyRequest
 from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import Condition, paths_of
 from keyquorum_core.times import duration, moment
@@ -94,7 +94,7 @@ class Explanation:
         }
 
 
-def explain(policies: PolicySet, request: Request) -> Explanation:
+def explain(policies: PolicySet, request: PolicyRequest) -> Explanation:
     """Evaluate every condition of every policy that applies to this kind of request."""
     concerned = [each for each in policies.policies if each.concerns(request.action, request.principal.type)]
     trees: dict[str, pst.Template] = {}
@@ -129,7 +129,7 @@ def explain(policies: PolicySet, request: Request) -> Explanation:
     return Explanation(permitted and not forbidden and not failed, tuple(found), failed)
 
 
-def _condition(condition: Condition, request: Request, holds: bool | None) -> ConditionFound:
+def _condition(condition: Condition, request: PolicyRequest, holds: bool | None) -> ConditionFound:
     places = sorted(set(paths_of(condition.expr)))
     return ConditionFound(str(condition), holds, tuple((_name(path), spell(request.value(path))) for path in places))
 
@@ -153,7 +153,7 @@ def spell(value: object) -> str:
     return str(value)
 
 
-def refusal(seat: Seat, policies: PolicySet, request: Request, decision: Decision) -> RefusedError:
+def refusal(seat: DecidingRole, policies: PolicySet, request: PolicyRequest, decision: CedarDecision) -> RefusedError:
     """The error (``POLICY``) for a denied request. It names the policy, the condition and the actual values."""
     found = explain(policies, request)
     message, field, expected, actual = why_denied(str(seat), found, request, decision.failed)
@@ -186,7 +186,9 @@ def _with_duration(found: re.Match[str]) -> str:
     return found[0] if words.removesuffix(" s") == found[1] else f"{found[0]} ({words})"
 
 
-def why_denied(seat: str, found: Explanation, request: Request, failed: tuple[str, ...]) -> tuple[str, str, str, str]:
+def why_denied(
+    seat: str, found: Explanation, request: PolicyRequest, failed: tuple[str, ...]
+) -> tuple[str, str, str, str]:
     """Returns message, field, expected and actual."""
     if failed:
         return (

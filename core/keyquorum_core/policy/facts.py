@@ -1,8 +1,9 @@
 """The facts that policies can use: about a worker, a job, a key, a custodian and the quorum.
 
-A :class:`Request` contains them in exactly the form of the schema. The facts about a worker come from its appraisal,
-those about a job from its verified manifest, and those about a custodian from the roster. Unverified statements are
-never used. Sets are sorted tuples. Integers are at most 2⁵³ - 1, as in JSON, so Cedar can represent them.
+A :class:`PolicyRequest` contains them in exactly the form of the schema. The facts about a worker come from its
+appraisal, those about a job from its verified manifest, and those about a custodian from the roster. Unverified
+statements are never used. Sets are sorted tuples. Integers are at most 2⁵³ - 1, as in JSON, so Cedar can represent
+them.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from functools import cached_property, lru_cache
 from operator import attrgetter
 from typing import Final
 
-from keyquorum_core.datasets.header import Description
+from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.manifest import Manifest, job_id, lifetime, payload
 from keyquorum_core.policy.schema import PRINCIPALS, RESOURCES
@@ -34,7 +35,7 @@ class _Missing:
 
 
 MISSING: Final = _Missing()
-"""The result of :meth:`Request.value` if there is no value."""
+"""The result of :meth:`PolicyRequest.value` if there is no value."""
 
 
 NEVER_INSPECTED: Final = 2**53 - 1
@@ -80,7 +81,7 @@ class Entity:
         object.__setattr__(self, "uid", {"type": self.type, "id": self.id})
 
     def value(self, path: Path) -> object:
-        """As :meth:`Request.value`, without the first name of the path."""
+        """As :meth:`PolicyRequest.value`, without the first name of the path."""
         if path and path[0] == "#uid":
             return f'{self.type}::"{self.id}"'
         if path and path[0] == "#tags":
@@ -196,7 +197,7 @@ class JobFacts:
     delegate: str = ""
     delegate_issuer: str = ""
     nonce: str = ""
-    """Not an attribute: see :attr:`Request.salt`."""
+    """Not an attribute: see :attr:`PolicyRequest.salt`."""
     private: bool = False
     """Not an attribute: ``unprepared`` is not known, so no policy that reads it may decide."""
 
@@ -274,7 +275,7 @@ EVERY_CLASSIFICATION: Final = "*"
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
+class DecidingRole:
     """The role that decides: ``coordinator`` without an id, or ``custodian`` with its id and jurisdiction."""
 
     kind: str
@@ -305,7 +306,7 @@ class QuorumFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Approvals:
+class ApprovalFacts:
     """The people who have approved a release, all for the same ``reason``."""
 
     by: tuple[str, ...] = ()
@@ -316,7 +317,7 @@ class Approvals:
         return {"by": names, "count": len(names), "reason": self.reason}
 
 
-NO_APPROVALS: Final = Approvals().attrs()
+NO_APPROVALS: Final = ApprovalFacts().attrs()
 
 
 class Context(dict[str, object]):
@@ -332,7 +333,7 @@ class Context(dict[str, object]):
 
 
 @dataclass(frozen=True)
-class Request:
+class PolicyRequest:
     """One request to decide. Raises :class:`MalformedError` if the principal or resource does not fit the action."""
 
     action: str
@@ -383,7 +384,7 @@ class DataFacts:
     purposes: tuple[str, ...] = ()
 
     @staticmethod
-    def of(about: Description) -> DataFacts:
+    def of(about: DataSetDescription) -> DataFacts:
         return DataFacts(
             about.name, about.owner, about.classification, about.export_control, about.regions, about.purposes
         )

@@ -13,7 +13,7 @@ from keyquorum_core.cache import Cache
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.policy.advice import CLASSIFICATION, next_step
 from keyquorum_core.policy.explain import Explanation, PolicyFound, explain, why_denied
-from keyquorum_core.policy.facts import DataFacts, JobFacts, Path, Request, WorkerFacts
+from keyquorum_core.policy.facts import DataFacts, JobFacts, Path, PolicyRequest, WorkerFacts
 from keyquorum_core.policy.kinds import Readings
 from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.policies import PolicySet
@@ -30,7 +30,7 @@ OF_THE_DATA: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class KnownFacts:
     """The facts of a request that are known in advance. A condition on any other counts in the job's favour.
 
     ``job`` and ``worker`` have names of attributes. None stands for all of a job's.
@@ -40,7 +40,7 @@ class Known:
     worker: frozenset[str] = frozenset()
     time: bool = False
 
-    def has(self, path: Path, request: Request) -> bool:
+    def has(self, path: Path, request: PolicyRequest) -> bool:
         """Whether the request's value at ``path`` is the one that the gate will see."""
         place, name = path[0], "".join(path[1:2])
         if place == "principal":
@@ -66,7 +66,7 @@ class Known:
         return named and self._of_job("export_control")
 
 
-_THE_JOB: Final = Known()
+_THE_JOB: Final = KnownFacts()
 
 
 class Foresight:
@@ -83,13 +83,13 @@ class Foresight:
         self.changes_with_time = self.reads_clock or ("principal", "inspection_age_days") in self._readings.paths
 
     def require_for_worker(
-        self, situation: Situation, job: JobFacts, data: Sequence[DataFacts], worker: WorkerFacts, known: Known
+        self, situation: Situation, job: JobFacts, data: Sequence[DataFacts], worker: WorkerFacts, known: KnownFacts
     ) -> None:
         """Raises :class:`RefusedError` (``POLICY``) if this worker could never get the job's key and its data sets."""
         for request in _requests(situation, job, data, worker):
             self.require(situation, request, known)
 
-    def require(self, situation: Situation, request: Request, known: Known) -> None:
+    def require(self, situation: Situation, request: PolicyRequest, known: KnownFacts) -> None:
         """Raises :class:`RefusedError` (``POLICY``) if the request is denied, whatever the unknown facts are."""
         key = known, self._readings.kind(request)
         if key not in self._kept:
@@ -108,14 +108,18 @@ def require_possible(policies: PolicySet, situation: Situation, job: JobFacts, d
             raise refusal
 
 
-def _requests(situation: Situation, job: JobFacts, data: Sequence[DataFacts], worker: WorkerFacts) -> Iterator[Request]:
+def _requests(
+    situation: Situation, job: JobFacts, data: Sequence[DataFacts], worker: WorkerFacts
+) -> Iterator[PolicyRequest]:
     yield from (situation.open(each, job, worker) for each in data)
     for asked in (job, *(each.applied_to(job) for each in data)):
         yield from (situation.egress(asked, destination) for destination in asked.egress)
         yield situation.release(asked, worker, logged=True)
 
 
-def _refusal(policies: PolicySet, situation: Situation, request: Request, known: Known) -> RefusedError | None:
+def _refusal(
+    policies: PolicySet, situation: Situation, request: PolicyRequest, known: KnownFacts
+) -> RefusedError | None:
     classification = request.value(CLASSIFICATION)
     own = [p for p in policies.policies if classification in p.equalities.get(CLASSIFICATION, {classification})]
     explained = explain(PolicySet(tuple(own)), request)

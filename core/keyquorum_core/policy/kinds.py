@@ -21,7 +21,7 @@ from typing import Final
 
 from cedarpy import pst
 
-from keyquorum_core.policy.facts import MISSING, Entity, Path, Request, encode
+from keyquorum_core.policy.facts import MISSING, Entity, Path, PolicyRequest, encode
 from keyquorum_core.policy.syntax import Condition, children, path_of, paths_of
 
 _ENTITIES: Final = ("principal", "resource")
@@ -86,7 +86,7 @@ class Readings:
     def paths(self) -> tuple[Path, ...]:
         return tuple(reading.path for reading in self._readings)
 
-    def kind(self, request: Request) -> tuple[object, ...]:
+    def kind(self, request: PolicyRequest) -> tuple[object, ...]:
         """A key for a cache of answers. Requests with the same key always get the same decision."""
         return (
             request.action,
@@ -96,7 +96,7 @@ class Readings:
             self._kind_of_rest(request),
         )
 
-    def _kind_of_rest(self, request: Request) -> tuple[object, ...]:
+    def _kind_of_rest(self, request: PolicyRequest) -> tuple[object, ...]:
         """The requests of one second usually have the same action and context."""
         rest = request.action, "approvals" in request.context, request.context_text
         last, kind = self._last  # read once: another thread could put in the kind of another request

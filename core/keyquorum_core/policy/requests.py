@@ -10,11 +10,11 @@ from keyquorum_core.policy.facts import (
     NO_APPROVALS,
     Context,
     DataFacts,
+    DecidingRole,
     Entity,
     JobFacts,
+    PolicyRequest,
     QuorumFacts,
-    Request,
-    Seat,
     WorkerFacts,
     owner_entity,
 )
@@ -30,36 +30,36 @@ class Situation:
     ``now`` is in Unix seconds. ``lists`` has the lists by their name in the context of a request.
     """
 
-    seat: Seat
+    seat: DecidingRole
     quorum: QuorumFacts
     now: int
     lists: Mapping[str, ControlledList] = field(default_factory=dict)
     _contexts: dict[tuple[object, ...], Context] = field(default_factory=dict, init=False, compare=False, repr=False)
 
-    def submit(self, job: JobFacts) -> Request:
+    def submit(self, job: JobFacts) -> PolicyRequest:
         """Ask whether this job may be submitted."""
-        return Request("submit", owner_entity(job.owner), job.entity, self._about(job, None), job.nonce)
+        return PolicyRequest("submit", owner_entity(job.owner), job.entity, self._about(job, None), job.nonce)
 
-    def release(self, job: JobFacts, worker: WorkerFacts | None, *, logged: bool) -> Request:
+    def release(self, job: JobFacts, worker: WorkerFacts | None, *, logged: bool) -> PolicyRequest:
         """Ask whether the job's key may be released to this worker, or to its owner if ``worker`` is None.
 
         ``logged`` is true if the ledger shows this release.
         """
         principal = owner_entity(job.owner) if worker is None else worker.entity
-        return Request("release", principal, job.entity, self._about(job, worker, logged), job.nonce)
+        return PolicyRequest("release", principal, job.entity, self._about(job, worker, logged), job.nonce)
 
-    def open(self, data: DataFacts, job: JobFacts, worker: WorkerFacts) -> Request:
+    def open(self, data: DataFacts, job: JobFacts, worker: WorkerFacts) -> PolicyRequest:
         """Ask whether this worker may open the data set for this job."""
         use = {"job_owner": job.owner, "job_purposes": tuple(sorted(job.purposes))}
         context = {**self._about(data.applied_to(job), worker), **use}
-        return Request("open", worker.entity, data.entity, context, job.nonce)
+        return PolicyRequest("open", worker.entity, data.entity, context, job.nonce)
 
-    def egress(self, job: JobFacts, destination: str) -> Request:
+    def egress(self, job: JobFacts, destination: str) -> PolicyRequest:
         """Ask whether this job may connect to ``name:port``."""
         context = {**self._about(job, None), "destination": destination}
-        return Request("egress", owner_entity(job.owner), job.entity, context, job.nonce)
+        return PolicyRequest("egress", owner_entity(job.owner), job.entity, context, job.nonce)
 
-    def enrol(self, enrolled: Entity, cluster: Entity, operators: Iterable[str]) -> Request:
+    def enrol(self, enrolled: Entity, cluster: Entity, operators: Iterable[str]) -> PolicyRequest:
         """Ask whether this machine or custodian may be enrolled. ``operators`` have approved it."""
         region, provider = (str(enrolled.attrs.get(name, "")) for name in ("region", "provider"))
         listings = {
@@ -68,16 +68,16 @@ class Situation:
             else dict(NO_LISTING)
             for name in LIST_KINDS
         }
-        return Request("enrol", enrolled, cluster, {**self._ordered(operators), **listings})
+        return PolicyRequest("enrol", enrolled, cluster, {**self._ordered(operators), **listings})
 
     def ceremony(
         self, action: str, custodian: Entity, key: Entity, operators: Iterable[str], *, scheduled: bool = False
-    ) -> Request:
+    ) -> PolicyRequest:
         """Ask whether this custodian may take part in rotating or destroying an epoch of ``key``.
 
         ``operators`` have signed the plan. ``scheduled`` is true if the key's own certified policy orders the ceremony.
         """
-        return Request(action, custodian, key, {**self._ordered(operators), "scheduled": scheduled})
+        return PolicyRequest(action, custodian, key, {**self._ordered(operators), "scheduled": scheduled})
 
     def _base(self) -> dict[str, object]:
         return {"now": self.now, "seat": self.seat.attrs(), "quorum": self.quorum.attrs()}

@@ -14,15 +14,15 @@ from typing import Final, Protocol
 
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.policy.approvals import FindApprovals, lacking, with_approvals
-from keyquorum_core.policy.engine import Decision, PolicyEngine
+from keyquorum_core.policy.engine import CedarDecision, PolicyEngine
 from keyquorum_core.policy.explain import refusal
 from keyquorum_core.policy.facts import (
     EVERY_CLASSIFICATION,
+    DecidingRole,
     Entity,
     JobFacts,
+    PolicyRequest,
     QuorumFacts,
-    Request,
-    Seat,
     WorkerFacts,
     cluster_entity,
     custodian_entity,
@@ -36,7 +36,7 @@ CLOCK_TOLERANCE: Final = 120
 """How many seconds a clock may step back, for example when it is corrected. The time then stops until it catches up."""
 
 
-class Documents(Protocol):
+class PolicyDocuments(Protocol):
     """The source of a seat's documents.
 
     Its methods return None if there never was such a document. They raise :class:`RefusedError` (``EXPIRED`` or
@@ -81,14 +81,20 @@ class SteadyTime:
         return self.now()
 
 
-class PolicySeat:
+class PolicyDecisionPoint:
     """Decides the requests to one seat. Only one thread may use it.
 
     ``how_to_install`` tells an operator how to install a policy. It is shown if there is none.
     """
 
     def __init__(
-        self, seat: Seat, quorum: QuorumFacts, documents: Documents, time: SteadyTime, *, how_to_install: str
+        self,
+        seat: DecidingRole,
+        quorum: QuorumFacts,
+        documents: PolicyDocuments,
+        time: SteadyTime,
+        *,
+        how_to_install: str,
     ) -> None:
         self.seat = seat
         self._quorum = quorum
@@ -96,9 +102,9 @@ class PolicySeat:
         self._time = time
         self._how_to_install = how_to_install
         self._situation = Situation(seat, quorum, 0)
-        self._last_ceremony: tuple[object, Decision] | None = None
+        self._last_ceremony: tuple[object, CedarDecision] | None = None
 
-    def check_submission(self, job: JobFacts) -> Decision:
+    def check_submission(self, job: JobFacts) -> CedarDecision:
         """Decide whether this job may be submitted. Raises the errors of :meth:`decide`, like all ``check_…``
         methods."""
         self._require_file_names(job)
@@ -106,7 +112,7 @@ class PolicySeat:
 
     def check_release(
         self, job: JobFacts, worker: WorkerFacts | None, *, logged: bool, approvals: FindApprovals | None = None
-    ) -> Decision:
+    ) -> CedarDecision:
         """Decide whether the job's key may be released to this worker, or to its owner if ``worker`` is None.
 
         ``logged`` is true if the ledger shows this release. Without ``approvals``, no one has approved it.
@@ -135,7 +141,7 @@ class PolicySeat:
         operators: Iterable[str],
         *,
         scheduled: bool = False,
-    ) -> Decision:
+    ) -> CedarDecision:
         """Decide whether this custodian may take part in rotating or destroying this epoch of a key.
 
         ``action`` is ``rotate`` or ``destroy``. ``operators`` have signed the plan, or the key's own certified policy
@@ -151,12 +157,14 @@ class PolicySeat:
             self._last_ceremony = asked, decision
         return self._last_ceremony[1]
 
-    def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> Decision:
+    def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> CedarDecision:
         """Decide whether a custodian (:func:`custodian_entity`) may be enrolled. ``operators`` have approved it."""
         names = tuple(operators)
         return self.decide(lambda situation: situation.enrol(enrolled, cluster_entity(cluster), names))
 
-    def decide(self, ask: Callable[[Situation], Request], approvals: FindApprovals | None = None) -> Decision:
+    def decide(
+        self, ask: Callable[[Situation], PolicyRequest], approvals: FindApprovals | None = None
+    ) -> CedarDecision:
         """Decide the request that ``ask`` builds. Returns only if the request is permitted.
 
         Raises :class:`RefusedError` with one of these reasons:

@@ -21,7 +21,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, printabl
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_core.recovery.file import pack, unpack
 from keyquorum_core.recovery.items import Item, SealedKey
-from keyquorum_core.recovery.request import Cover, Request
+from keyquorum_core.recovery.request import Cover, RecoveryRequest
 from keyquorum_core.times import LAST_SECOND
 
 _MAX_RULES: Final = 255
@@ -30,14 +30,14 @@ _MAX_REFUSAL: Final = 400
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class RecoveryShare:
     """A custodian's contributions or parts for one item, by seed index. ``quorum`` is that of the item's epoch."""
 
     quorum: Quorum
     values: Mapping[int, bytes] = field(repr=False)
 
 
-class Seeds:
+class EpochSeeds:
     """One custodian's seeds of an epoch. SECRET."""
 
     def __init__(self, seeds: Mapping[int, bytes], quorum: Quorum, suite: str) -> None:
@@ -46,18 +46,18 @@ class Seeds:
         self._suite = suite
         self._sealing_keys: Mapping[int, RecipientKey] = {}
 
-    def share(self, item: Item, owner: str) -> Share:
+    def share(self, item: Item, owner: str) -> RecoveryShare:
         """What a running custodian would release for this item. Raises ``UNSEAL`` for a header that does not open."""
         if not isinstance(item, SealedKey):
-            return Share(self._quorum, derivation.contributions(self._seeds, item.context(owner)))
+            return RecoveryShare(self._quorum, derivation.contributions(self._seeds, item.context(owner)))
         if not self._sealing_keys:
             context = sealing_context(item.key_id, item.epoch, self._suite)
             self._sealing_keys = seed_keys(self._suite, derivation.contributions(self._seeds, context))
-        return Share(self._quorum, item.header.open_parts(self._sealing_keys))
+        return RecoveryShare(self._quorum, item.header.open_parts(self._sealing_keys))
 
 
 @dataclass(frozen=True, slots=True)
-class Head(JsonRecord):
+class AnswerHead(JsonRecord):
     """Who answers which request. ``rules`` are the quorum documents of the epochs, as JSON texts."""
 
     NAME: ClassVar[str] = "answer of a recovery"
@@ -75,11 +75,11 @@ class Head(JsonRecord):
 
 
 def write_answer(
-    cover: Cover, shares: Sequence[Share | str], *, cluster: str, custodian: str, backed_up_at: int
+    cover: Cover, shares: Sequence[RecoveryShare | str], *, cluster: str, custodian: str, backed_up_at: int
 ) -> bytes:
     """The file of an answer. ``shares`` has one entry for each item: a share, or why it is refused."""
-    quorums = list(dict.fromkeys(share.quorum for share in shares if isinstance(share, Share)))
-    head = Head(cover.digest, cluster, custodian, backed_up_at, tuple(map(_document, quorums)))
+    quorums = list(dict.fromkeys(share.quorum for share in shares if isinstance(share, RecoveryShare)))
+    head = AnswerHead(cover.digest, cluster, custodian, backed_up_at, tuple(map(_document, quorums)))
 
     def sealed() -> Iterable[bytes]:
         for number, share in enumerate(shares):
@@ -97,12 +97,12 @@ def _document(quorum: Quorum) -> str:
     return jcs.dumps({"custodians": custodians, "quorum": quorum.rule}).decode()
 
 
-class Answer:
+class RecoveryAnswer:
     """An answer to ``request``. Raises :class:`MalformedError`, and ``DIGEST`` if it answers another request."""
 
-    def __init__(self, data: bytes, request: Request) -> None:
+    def __init__(self, data: bytes, request: RecoveryRequest) -> None:
         payload, self._blocks = unpack("answer", data)
-        self.head = Head.parse(payload)
+        self.head = AnswerHead.parse(payload)
         if self.head.request != request.cover.digest:
             raise RefusedError(
                 Reason.DIGEST, "this answers another request", next_step="Send the admin this folder's request."
@@ -111,7 +111,7 @@ class Answer:
             raise MalformedError(Reason.MALFORMED, "the answer is cut short", next_step="Copy the file again.")
         self._quorums: dict[int, Quorum] = {}
 
-    def share(self, number: int, one_time_key: RecipientKey) -> Share | str:
+    def share(self, number: int, one_time_key: RecipientKey) -> RecoveryShare | str:
         """The share for the item with this number, or why it was refused. Raises ``UNSEAL`` for a changed file, and
         the errors of an invalid share or rule."""
         try:
@@ -123,7 +123,9 @@ class Answer:
         if not plaintext or plaintext[0] >= len(self.head.rules):
             raise MalformedError(Reason.MALFORMED, "its share names no quorum rule")
         quorum = self._quorum(plaintext[0])
-        return Share(quorum, derivation.decode_contributions(plaintext[1:], quorum.indices_of(self.head.custodian)))
+        return RecoveryShare(
+            quorum, derivation.decode_contributions(plaintext[1:], quorum.indices_of(self.head.custodian))
+        )
 
     def _quorum(self, number: int) -> Quorum:
         if number not in self._quorums:

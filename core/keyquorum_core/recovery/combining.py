@@ -12,16 +12,16 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.derivation import Combination, Combiner
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.quorum import Quorum
-from keyquorum_core.recovery.answer import Answer, Share
+from keyquorum_core.recovery.answer import RecoveryAnswer, RecoveryShare
 from keyquorum_core.recovery.items import Item, JobKey, NamedKey, SealedKey, SlotItem
-from keyquorum_core.recovery.request import Request
+from keyquorum_core.recovery.request import RecoveryRequest
 
 
 class Keys:
     """The keys that some answers give. Methods raise ``NOT_FOUND`` for an item that the request lacks, ``NO_QUORUM``
     for too few shares, and ``BLAME`` if a quorum's shares do not give the key."""
 
-    def __init__(self, request: Request, one_time_key: RecipientKey, answers: Sequence[Answer]) -> None:
+    def __init__(self, request: RecoveryRequest, one_time_key: RecipientKey, answers: Sequence[RecoveryAnswer]) -> None:
         self._owner = request.cover.owner
         self._numbers = {item.context(self._owner): number for number, item in enumerate(request.items)}
         self._one_time_key = one_time_key
@@ -63,7 +63,7 @@ class Keys:
             raise _failure(item, shares, problems)
         return header.unwrap(parts)
 
-    def _shares(self, item: Item) -> tuple[list[tuple[str, Share]], list[str]]:
+    def _shares(self, item: Item) -> tuple[list[tuple[str, RecoveryShare]], list[str]]:
         """Each share with its custodian, and why the other answers have none."""
         number = self._numbers.get(item.context(self._owner))
         if number is None:
@@ -85,7 +85,7 @@ class Keys:
         return shares, problems
 
 
-def _failure(item: Item, shares: Sequence[tuple[str, Share]], problems: Sequence[str]) -> RefusedError:
+def _failure(item: Item, shares: Sequence[tuple[str, RecoveryShare]], problems: Sequence[str]) -> RefusedError:
     place = f"key {item.key_id} epoch {item.epoch}"
     answered = sorted({custodian for custodian, _ in shares})
     actual = "; ".join([f"shares of {', '.join(answered) or 'no custodian'}", *problems])

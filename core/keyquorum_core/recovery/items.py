@@ -18,7 +18,7 @@ from keyquorum_core.job import manifest as manifests
 from keyquorum_core.job.basics import KEY_PURPOSES, job_id, subject
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import key_subject
-from keyquorum_core.release.slots import SLOT_BYTES, Scope
+from keyquorum_core.release.slots import SLOT_BYTES, SlotScope
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class SlotItem(JsonRecord):
     slot: Annotated[bytes, binary(SLOT_BYTES, SLOT_BYTES)]
 
     def context(self, owner: str) -> bytes:
-        scope = Scope(self.key_id, owner, self.name, self.classification, self.export_control)
+        scope = SlotScope(self.key_id, owner, self.name, self.classification, self.export_control)
         return scope.contexts(self.epoch, [self.slot])[0]
 
 

@@ -57,14 +57,14 @@ class Cover(JsonRecord, SignedRecord):
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class RecoveryRequest:
     """A request that the identity in its cover has signed. The reader must check whose identity that is."""
 
     cover: Cover
     items: tuple[Item, ...]
 
     @staticmethod
-    def open(data: bytes) -> Request:
+    def open(data: bytes) -> RecoveryRequest:
         """Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``DIGEST``."""
         envelope, blocks = unpack("request", data)
         cover = Cover.verify_named(envelope, lambda claimed: claimed.owner_identity)
@@ -74,7 +74,7 @@ class Request:
                 Reason.DIGEST, "the request's items are not those that were signed", next_step="Copy the file again."
             )
         check_public(cover.owner_hpke)
-        return Request(cover, tuple(map(decode_item, blocks)))
+        return RecoveryRequest(cover, tuple(map(decode_item, blocks)))
 
 
 def write_request(owner: str, signer: Identity, one_time_key: bytes, items: Sequence[Item]) -> tuple[Cover, bytes]:

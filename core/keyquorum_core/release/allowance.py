@@ -18,7 +18,7 @@ def reserve_of(limit: int, callers: int) -> int:
     return limit // (2 * callers)
 
 
-class Allowance:
+class ReleaseAllowance:
     """The releases of the last hour. Times are unix seconds, and callers have any names."""
 
     def __init__(self) -> None:

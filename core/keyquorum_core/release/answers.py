@@ -18,7 +18,7 @@ from dataclasses import replace
 
 from keyquorum_core.causes import by_custodian, grouped
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.datasets.parts import Parts
+from keyquorum_core.datasets.parts import DataSetParts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, Combiner, DerivedKey, decode_contributions
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job import candidates as job_candidates
@@ -30,10 +30,10 @@ from keyquorum_core.release.clocks import about_clocks
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import (
     NO_LEASE,
-    Answer,
-    Leaf,
+    CustodianAnswer,
     LeaseTerms,
-    Window,
+    ReleaseEntry,
+    WindowStatement,
     open_share,
     open_window,
     require_current,
@@ -49,7 +49,9 @@ MAY_PASS = _NOT_ASKED | {Reason.STALE, Reason.LEDGER_CONFLICT, Reason.LEDGER_UNW
 """Refusals that may disappear with a new request, or after some time."""
 
 
-def check_leaf(leaf: Leaf, job: JobBinding, *, recipient: str, recipient_public: bytes, evidence: bytes) -> None:
+def check_ledger_entry(
+    leaf: ReleaseEntry, job: JobBinding, *, recipient: str, recipient_public: bytes, evidence: bytes
+) -> None:
     """Raises :class:`RefusedError` unless the leaf names exactly this job, recipient and evidence.
 
     ``WRONG_JOB`` for another job or manifest, ``UNKNOWN_KEY``, ``EPOCH``, ``RECIPIENT``; ``LEAF`` for other evidence.
@@ -117,9 +119,9 @@ class Answers:
         key_check: bytes | None = None,
         check_confirmed: bool = False,
         other_checks: Iterable[bytes] = (),
-        candidates: Sequence[job_candidates.Candidate] = (),
+        candidates: Sequence[job_candidates.CandidateKey] = (),
         terms: LeaseTerms | None = None,
-        parts: Parts | None = None,
+        parts: DataSetParts | None = None,
         ranks: tuple[str, ...] = (),
     ) -> None:
         self.parts = parts
@@ -140,7 +142,7 @@ class Answers:
         )
         self._evidence = b""
         self._leaf: tuple[bytes, bytes] | None = None
-        self._windows: dict[tuple[str, int], Window] = {}
+        self._windows: dict[tuple[str, int], WindowStatement] = {}
         self.committee = quorum.ids
         self._terms = NO_LEASE if role == "owner" else terms
         self._stated: dict[str, LeaseTerms] = {}
@@ -151,7 +153,7 @@ class Answers:
         self.rejected: dict[str, KeyquorumError] = {}
         """Custodians for which an invalid answer came."""
 
-    def ask(self, *, evidence: bytes = b"", windows: Iterable[Window] = ()) -> None:
+    def ask(self, *, evidence: bytes = b"", windows: Iterable[WindowStatement] = ()) -> None:
         """Starts a new request, which gets its own leaf. ``evidence`` is a worker's document. ``windows`` are verified
         windows that the recipient already knows."""
         self._leaf = None
@@ -160,19 +162,19 @@ class Answers:
         self.refused.clear()
         self.rejected.clear()
 
-    def take_leaf(self, data: bytes, proof: bytes) -> None:
+    def take_entry(self, data: bytes, proof: bytes) -> None:
         """Accepts the leaf of this request, with a C2SP tlog-proof that it is in the ledger.
 
-        Raises :class:`RefusedError` (see :func:`check_leaf`; ``LEDGER_ORIGIN``, ``LEDGER_PROOF``, ``SIGNATURE…``) or
-        :class:`MalformedError`. Then no answer to this request can be used.
+        Raises :class:`RefusedError` (see :func:`check_ledger_entry`; ``LEDGER_ORIGIN``, ``LEDGER_PROOF``,
+        ``SIGNATURE…``) or :class:`MalformedError`. Then no answer to this request can be used.
         """
         if self._leaf is not None:
             # A coordinator could collect the answers of one key under several leaves.
             if not hmac.compare_digest(self._leaf[0], data):
                 raise RefusedError(Reason.LEAF, "the coordinator changed the entry between two answers")
             return
-        leaf = Leaf.parse(data)
-        check_leaf(
+        leaf = ReleaseEntry.parse(data)
+        check_ledger_entry(
             leaf, self._job, recipient=self._role, recipient_public=self._recipient.public, evidence=self._evidence
         )
         # It could have the key of another attempt released, or show auditors other machines.
@@ -187,7 +189,7 @@ class Answers:
         if custodian in self._quorum.ids and custodian not in self.answered:
             self.refused[custodian] = error
 
-    def take(self, answer: Answer, window_statement: bytes) -> None:
+    def take(self, answer: CustodianAnswer, window_statement: bytes) -> None:
         """Verifies and counts one answer. An invalid answer is recorded in :attr:`rejected`; no error is raised."""
         if self._leaf is None:
             raise RefusedError(Reason.LEAF, "an answer came before the entry that it belongs to")
@@ -206,7 +208,7 @@ class Answers:
             self.rejected.pop(answer.custodian, None)
             self.refused.pop(answer.custodian, None)
 
-    def _count(self, answer: Answer, leaf_hash: bytes) -> bool:
+    def _count(self, answer: CustodianAnswer, leaf_hash: bytes) -> bool:
         """Opens a verified answer. Returns False if its custodian may answer again."""
         try:
             longer = self.parts is not None or self._attempt is not None
@@ -274,7 +276,7 @@ class Answers:
         """The terms on which the key may be held, or :data:`NO_LEASE` for an owner and while the terms are unknown."""
         return self._terms or NO_LEASE
 
-    def _verify(self, answer: Answer, window_statement: bytes, leaf_hash: bytes) -> None:
+    def _verify(self, answer: CustodianAnswer, window_statement: bytes, leaf_hash: bytes) -> None:
         place = (answer.custodian, answer.window)
         # A custodian that restarts has another answer key for the same window.
         if window_statement:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from keyquorum_core.derivation import KEY_CHECK_SIZE
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.release.slots import SLOT_BYTES, Scope
+from keyquorum_core.release.slots import SLOT_BYTES, SlotScope
 
 VERSION: Final = 0xC1
 """The first byte. No text in UTF-8 contains it."""
@@ -32,7 +32,7 @@ MAX_ASSOCIATED: Final = 64 << 10
 
 
 class Header(NamedTuple):
-    """``scope`` is the beginning of a :attr:`Scope.digest`."""
+    """``scope`` is the beginning of a :attr:`SlotScope.digest`."""
 
     scope: bytes
     epoch: int
@@ -41,7 +41,7 @@ class Header(NamedTuple):
 
     @staticmethod
     def of(digest: bytes, epoch: int, slot: bytes, key_check: bytes) -> Header:
-        """``digest`` is a whole :attr:`Scope.digest`."""
+        """``digest`` is a whole :attr:`SlotScope.digest`."""
         return Header(digest[:_SCOPE_BYTES], epoch, slot, key_check)
 
     @staticmethod
@@ -77,7 +77,7 @@ class Header(NamedTuple):
         within(header.epoch, "epoch of the ciphertext", 1)
         return header
 
-    def require_scope(self, scope: Scope, digest: bytes) -> None:
+    def require_scope(self, scope: SlotScope, digest: bytes) -> None:
         """Raises :class:`RefusedError` (``UNKNOWN_KEY``). This only explains a mistake: the key would be wrong."""
         if self.scope != digest[:_SCOPE_BYTES]:
             raise RefusedError(
@@ -112,7 +112,7 @@ def _too_large(what: str, size: int, most: int) -> MalformedError:
 
 
 class SlotKey:
-    """The key of one slot. ``scope`` is a :attr:`Scope.digest`, and ``key`` is SECRET."""
+    """The key of one slot. ``scope`` is a :attr:`SlotScope.digest`, and ``key`` is SECRET."""
 
     __slots__ = ("_aead", "epoch", "header", "key_check")
 

@@ -31,14 +31,14 @@ from keyquorum_core.crypto.signing import (
     peek_type,
 )
 from keyquorum_core.derivation import context
-from keyquorum_core.encoding.members import Count, JsonRecord, KeyId, Kind, Time, binary, one_of, optional, text
+from keyquorum_core.encoding.members import Count, FieldKind, JsonRecord, KeyId, Time, binary, one_of, optional, text
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.job.basics import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_core.release.slots import MAX_SLOTS, SLOT_BYTES, Scope, new_slots, split
+from keyquorum_core.release.slots import MAX_SLOTS, SLOT_BYTES, SlotScope, new_slots, split
 from keyquorum_core.times import between, duration, moment
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class KeyRequest(JsonRecord, SignedRecord):
     issued_at: Time
     nonce: Annotated[str, text("[0-9a-f]{32}")]
     """16 random bytes in hex. They make each request a separate release in the ledger."""
-    new_data: Annotated[bool, optional(Kind("true", lambda value: value is True), False)] = False
+    new_data: Annotated[bool, optional(FieldKind("true", lambda value: value is True), False)] = False
     """Whether the owner will protect new data with this epoch. A retired epoch refuses that."""
     slots: Annotated[bytes, optional(binary(MAX_SLOTS * SLOT_BYTES, SLOT_BYTES), b"")] = b""
     """If given, the request is for the keys of these slots instead of one key. For new data, these are tickets."""
@@ -137,8 +137,8 @@ class KeyRequest(JsonRecord, SignedRecord):
         return self.signer
 
     @property
-    def scope(self) -> Scope:
-        return Scope(self.key_id, self.owner, self.name, self.classification, self.export_control)
+    def scope(self) -> SlotScope:
+        return SlotScope(self.key_id, self.owner, self.name, self.classification, self.export_control)
 
     @property
     def slot_count(self) -> int:

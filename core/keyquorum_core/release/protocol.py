@@ -1,10 +1,10 @@
 """The exact bytes of a release: the ledger leaf, the window statements and the custodians' answers.
 
 A custodian seals its share to the recipient and signs the answer with a short-lived Ed25519 *answer key*. The
-custodian's hybrid identity certifies a new answer key for every 30-second window, in a :class:`Window` statement that
-is signed ahead of the releases (docs/adr/0005-short-lived-answer-keys.md). An answer to a job's worker is kept as a
-:class:`Receipt`, which counts for ever. So the identity signs it too. Whether to release is decided elsewhere.
-Exact bytes: docs/spec/release.md.
+custodian's hybrid identity certifies a new answer key for every 30-second window, in a :class:`WindowStatement`
+statement that is signed ahead of the releases (docs/adr/0005-short-lived-answer-keys.md). An answer to a job's worker
+is kept as a :class:`Receipt`, which counts for ever. So the identity signs it too. Whether to release is decided
+elsewhere. Exact bytes: docs/spec/release.md.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ _LEAF: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Leaf:
+class ReleaseEntry:
     """The ledger leaf that announces a release. It contains only digests and fixed words. Digests are lower-case hex of
     32 bytes, ``time`` is in unix seconds, and ``recipient`` is ``owner`` or ``worker``. For an owner,
     ``evidence_sha256`` is the SHA-256 of no bytes.
@@ -116,7 +116,7 @@ class Leaf:
                 expected=f"type {LEAF_TYPE}, recipient owner or worker",
                 actual=ascii(f"type {self.type[:40]}, recipient {self.recipient[:40]}"),
             )
-        if (self.recipient == "owner") != (self.evidence_sha256 == Leaf.NO_EVIDENCE):
+        if (self.recipient == "owner") != (self.evidence_sha256 == ReleaseEntry.NO_EVIDENCE):
             raise MalformedError(
                 Reason.LEAF,
                 "the entry's evidence does not fit its recipient",
@@ -160,18 +160,18 @@ class Leaf:
         return hashlib.sha256(b"\x00" + self.to_bytes()).digest()
 
     @staticmethod
-    def parse(data: bytes) -> Leaf:
+    def parse(data: bytes) -> ReleaseEntry:
         """Accepts exactly the bytes that :meth:`to_bytes` writes. Raises :class:`MalformedError`."""
         if match := _LEAF.fullmatch(data):
             development, epoch, evidence, job, key, manifest, recipient, recipient_key, time = map(
                 bytes.decode, match.groups()
             )
-            return Leaf(
+            return ReleaseEntry(
                 job, manifest, recipient_key, evidence, key, int(epoch), int(time), recipient, development == "true"
             )
         # It has optional members, or is not in canonical form.
         fields = Fields(loads(data, "leaf", max_bytes=8192, max_depth=2), "leaf")
-        leaf = Leaf(
+        leaf = ReleaseEntry(
             development=fields.boolean("development"),
             job_id=fields.text("job_id"),
             manifest_sha256=fields.text("manifest_sha256"),
@@ -241,7 +241,7 @@ def challenge(nonces: Mapping[str, bytes]) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class Window(JsonRecord, SignedRecord):
+class WindowStatement(JsonRecord, SignedRecord):
     """A custodian's statement for one 30-second window. ``nonce`` and ``answer_key`` (an Ed25519 public key) are
     lower-case hex of 32 bytes. ``not_before`` = 30·``window`` and ``not_after`` = ``not_before`` + 60, in unix seconds.
 
@@ -276,11 +276,11 @@ class Window(JsonRecord, SignedRecord):
         return bytes.fromhex(self.nonce)
 
 
-def make_window(cluster: str, custodian: str, window: int, boot_secret: bytes, answer_key: bytes) -> Window:
+def make_window(cluster: str, custodian: str, window: int, boot_secret: bytes, answer_key: bytes) -> WindowStatement:
     """The statement for window number ``window``; ``answer_key`` is the 32-byte Ed25519 public key."""
     start = window * WINDOW_SECONDS
     nonce = make_nonce(boot_secret, window).hex()
-    return Window(cluster, custodian, window, nonce, answer_key.hex(), start, start + WINDOW_LIFETIME)
+    return WindowStatement(cluster, custodian, window, nonce, answer_key.hex(), start, start + WINDOW_LIFETIME)
 
 
 RECEIPT_SKEW: Final = 150
@@ -288,13 +288,13 @@ RECEIPT_SKEW: Final = 150
 
 
 @lru_cache(maxsize=256)  # all answers of 30 seconds come with the same statement
-def _signed_window(envelope: bytes, identity: PublicIdentity, what: str) -> Window:
-    return Window.verify(envelope, identity, what)
+def _signed_window(envelope: bytes, identity: PublicIdentity, what: str) -> WindowStatement:
+    return WindowStatement.verify(envelope, identity, what)
 
 
 def open_window(
     envelope: bytes, identity: PublicIdentity, *, custodian: str, cluster: str, now: int, skew: int = 30
-) -> Window:
+) -> WindowStatement:
     """Verifies a current window statement of ``custodian``. For a stored receipt, ``now`` is the time of its leaf.
 
     Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``; ``UNKNOWN_CUSTODIAN`` (a statement of
@@ -313,7 +313,7 @@ def open_window(
     return window
 
 
-def require_current(window: Window, now: int, skew: int = 30) -> None:
+def require_current(window: WindowStatement, now: int, skew: int = 30) -> None:
     """Raises :class:`RefusedError` (``STALE``) unless the window counts at ``now``."""
     what = f"the window of {window.custodian}"
     if not window.not_before - skew <= now < window.not_after + skew:
@@ -342,7 +342,7 @@ class Receipt:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class CustodianAnswer:
     """A custodian's share, ``sealed`` to the recipient, and the 64-byte Ed25519 ``signature`` by its answer key."""
 
     custodian: str
@@ -368,10 +368,10 @@ def sign_answer(
     epoch: int,
     window: int,
     sealed: bytes,
-) -> Answer:
+) -> CustodianAnswer:
     """Signs an answer with the answer key of window number ``window``."""
     message = answer_message(subject, leaf_hash, custodian_id, key_id, epoch, window, sealed)
-    return Answer(custodian_id, key_id, epoch, window, sealed, answer_private.sign(message))
+    return CustodianAnswer(custodian_id, key_id, epoch, window, sealed, answer_private.sign(message))
 
 
 def receipt_digest(receipt: Receipt, subject: bytes, leaf_hash: bytes) -> bytes:
@@ -385,7 +385,7 @@ def receipts_message(digests: bytes) -> bytes:
     return transcript("keyquorum/v1/receipts", digests)
 
 
-def sign_receipts(answers: Sequence[tuple[Answer, bytes, bytes]], identity: Identity) -> list[Answer]:
+def sign_receipts(answers: Sequence[tuple[CustodianAnswer, bytes, bytes]], identity: Identity) -> list[CustodianAnswer]:
     """Adds the identity's signatures to answers, each given with its subject and leaf hash.
 
     An ML-DSA signature takes longer than all the rest of a release. So answers that are ready together share one."""
@@ -415,7 +415,9 @@ def window_in_words(number: int) -> str:
     return f"the window that began at {moment(number * WINDOW_SECONDS)}"
 
 
-def verify_answer(answer: Answer, window: Window, subject: bytes, leaf_hash: bytes, *, key_id: str, epoch: int) -> None:
+def verify_answer(
+    answer: CustodianAnswer, window: WindowStatement, subject: bytes, leaf_hash: bytes, *, key_id: str, epoch: int
+) -> None:
     """Checks that ``answer`` is from the custodian of ``window``, which is verified, and for this leaf, key and epoch.
 
     Raises :class:`RefusedError`: ``UNKNOWN_CUSTODIAN``, ``STALE`` (another window), ``UNKNOWN_KEY``, ``EPOCH``,
@@ -425,7 +427,7 @@ def verify_answer(answer: Answer, window: Window, subject: bytes, leaf_hash: byt
 
 
 def verify_receipt(
-    receipt: Receipt, window: Window, subject: bytes, leaf_hash: bytes, *, key_id: str, epoch: int
+    receipt: Receipt, window: WindowStatement, subject: bytes, leaf_hash: bytes, *, key_id: str, epoch: int
 ) -> None:
     """Does the checks of :func:`verify_answer` for the receipt of an answer."""
     for reason, what, expected, actual in (
@@ -481,7 +483,7 @@ _TERMS: Final = struct.Struct(">II")
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class ReleaseShare:
     """The content of a sealed share: contributions by seed index, and the lease terms."""
 
     contributions: dict[int, bytes] = field(repr=False)
@@ -495,7 +497,7 @@ def encode_share(contributions: Mapping[int, bytes], lease: LeaseTerms) -> bytes
     return _TERMS.pack(lease.seconds, lease.reattest_seconds) + encode_contributions(contributions)
 
 
-def decode_share(plaintext: bytes, expected_indices: tuple[int, ...]) -> Share:
+def decode_share(plaintext: bytes, expected_indices: tuple[int, ...]) -> ReleaseShare:
     """Reads the bytes of :func:`encode_share`, which must contain exactly ``expected_indices`` (ascending). Raises
     :class:`MalformedError`."""
     if len(plaintext) < _TERMS.size:
@@ -506,12 +508,12 @@ def decode_share(plaintext: bytes, expected_indices: tuple[int, ...]) -> Share:
             actual=len(plaintext),
         )
     terms = LeaseTerms(*_TERMS.unpack_from(plaintext))
-    return Share(decode_contributions(plaintext[_TERMS.size :], expected_indices), terms)
+    return ReleaseShare(decode_contributions(plaintext[_TERMS.size :], expected_indices), terms)
 
 
 def open_share(
-    answer: Answer, recipient: RecipientKey, leaf_hash: bytes, quorum: Quorum, *, with_parts: bool = False
-) -> Share:
+    answer: CustodianAnswer, recipient: RecipientKey, leaf_hash: bytes, quorum: Quorum, *, with_parts: bool = False
+) -> ReleaseShare:
     """Opens a verified answer. Raises :class:`RefusedError` (``UNSEAL``, ``UNKNOWN_CUSTODIAN``), and
     :class:`MalformedError` unless it contains exactly this custodian's contributions and valid terms."""
     if answer.custodian not in quorum.ids:

@@ -18,7 +18,7 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import MAY_PASS, Answers
 from keyquorum_core.release.ciphertext import SlotKey
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
-from keyquorum_core.release.protocol import Answer, share_info
+from keyquorum_core.release.protocol import CustodianAnswer, share_info
 from keyquorum_core.release.slots import decode_columns, digests
 
 
@@ -51,7 +51,7 @@ class SlotAnswers(Answers):
         self.needed_approvals |= error.reason is Reason.APPROVAL
         super().take_refusal(custodian, error)
 
-    def _count(self, answer: Answer, leaf_hash: bytes) -> bool:
+    def _count(self, answer: CustodianAnswer, leaf_hash: bytes) -> bool:
         name = answer.custodian
         try:
             plaintext = self._recipient.open(answer.sealed, share_info(leaf_hash, name, self._recipient.public))

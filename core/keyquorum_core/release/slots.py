@@ -25,7 +25,7 @@ MAX_SLOTS: Final = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class SlotScope:
     """What a slot's key depends on, besides epoch and slot. Raises :class:`MalformedError` for invalid values.
 
     Policies decide by the two labels. They are part of the key, so no one gets it by asking with milder ones.

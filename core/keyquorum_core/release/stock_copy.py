@@ -27,7 +27,7 @@ ENTRY: Final = struct.Struct(f">{SLOT_BYTES}s{KEY_CHECK_SIZE}s")
 
 
 @dataclass(frozen=True, slots=True)
-class StockCopy(JsonRecord):
+class ReserveCopy(JsonRecord):
     """The payload. Raises :class:`MalformedError` for invalid values."""
 
     NAME: ClassVar[str] = "copy of a stock"
@@ -47,29 +47,29 @@ class StockCopy(JsonRecord):
             )
 
 
-def stock_digest(scope: bytes, certificate_sha256: str, signer: PublicIdentity) -> bytes:
+def reserve_digest(scope: bytes, certificate_sha256: str, signer: PublicIdentity) -> bytes:
     """The digest of all that the slots of a stock depend on. ``scope`` is a :attr:`Scope.digest`."""
     return H("keyquorum/v1/stock", scope, certificate_sha256.encode(), signer.to_bytes())
 
 
 def spare_digest(digest: bytes) -> bytes:
-    """What stands for a scope's digest or a :func:`stock_digest` in a copy of single-use slots.
+    """What stands for a scope's digest or a :func:`reserve_digest` in a copy of single-use slots.
 
     Releases up to 0.4 copy slots that they also use. With these digests, neither kind of client takes the other's copy.
     """
     return H("keyquorum/v1/spare-slots", digest)
 
 
-def sign_stock(identity: Identity, made_for: bytes, entries: Iterable[tuple[bytes, bytes]]) -> bytes:
+def sign_reserve(identity: Identity, made_for: bytes, entries: Iterable[tuple[bytes, bytes]]) -> bytes:
     """The envelope for these tickets and key checks."""
-    copy = StockCopy(made_for.hex(), b"".join(ENTRY.pack(*each) for each in entries))
+    copy = ReserveCopy(made_for.hex(), b"".join(ENTRY.pack(*each) for each in entries))
     return sign(identity, STOCK_TYPE, copy.payload())
 
 
-def open_stock(envelope: bytes, signer: PublicIdentity, made_for: bytes) -> list[tuple[bytes, bytes]]:
+def open_reserve(envelope: bytes, signer: PublicIdentity, made_for: bytes) -> list[tuple[bytes, bytes]]:
     """The tickets and key checks. Raises :class:`MalformedError`, ``SIGNATURE…`` and ``DIGEST``."""
     # The coordinator and two custodians could offer the check of a key that never comes again.
-    copy = StockCopy.parse(open_envelope(envelope, STOCK_TYPE, signer, StockCopy.NAME, MAX_STOCK_COPY))
+    copy = ReserveCopy.parse(open_envelope(envelope, STOCK_TYPE, signer, ReserveCopy.NAME, MAX_STOCK_COPY))
     # It could show the copy of another scope or epoch.
     if copy.made_for != made_for.hex():
         raise RefusedError(Reason.DIGEST, "the copy of the reserve of key slots is for another scope or epoch")

@@ -18,11 +18,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from keyquorum_core.backup.file import KEYSTORE, TOKEN, BackedEpoch, BackupStatement, BackupWriter
-from keyquorum_core.backup.records import SEEDS_EACH, Record, join, pack_seeds
+from keyquorum_core.backup.records import SEEDS_EACH, BackupBodyRecord, join, pack_seeds
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.rebuild import MAX_GIFT
-from keyquorum_core.ceremony.states import State
-from keyquorum_core.encoding.streams import Sink
+from keyquorum_core.ceremony.states import CeremonyState
+from keyquorum_core.encoding.streams import ByteSink
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster, peek_roster
@@ -33,7 +33,7 @@ from keyquorum_custodian.decide.records import DESTROYED, EpochRow
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.records import plain
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.trust.bulletins import bases_name
 from keyquorum_custodian.trust.holders import RESTORED
@@ -106,7 +106,9 @@ class Snapshot:
         self.ledger_size = sizes.get(log, 0)
         self.history: History | None = None
         if whole and self.roster.cluster_id:  # release 0.2 would refuse these records
-            self.history = History(Changes(keystore, log, self.roster.cluster_id), config.directory, self.ledger_size)
+            self.history = History(
+                LedgerChanges(keystore, log, self.roster.cluster_id), config.directory, self.ledger_size
+            )
         self.backed: list[BackedEpoch] = []
         """The epochs that :meth:`records` has returned so far."""
 
@@ -115,7 +117,7 @@ class Snapshot:
         """The (key, epoch) pairs whose seeds :meth:`records` has returned so far."""
         return [(each.key_id, each.epoch) for each in self.backed if each.seeds]
 
-    def records(self) -> Iterator[Record]:
+    def records(self) -> Iterator[BackupBodyRecord]:
         """All records, in the order of the format. Raises ``STATE`` if an epoch is destroyed during the backup."""
         yield from self._small
         for row, activated_at, ended_at in self._epochs:
@@ -139,7 +141,7 @@ class Snapshot:
         if self.history is not None:
             yield from self.history.records()
 
-    def _releases(self) -> Iterator[Record]:
+    def _releases(self) -> Iterator[BackupBodyRecord]:
         after = 0
         columns = (
             "leaf_hash", "leaf", "owner", "released_at", "window", "development", "policy_sha256", "policy_version",
@@ -158,7 +160,7 @@ class Snapshot:
             for row in rows:
                 found = dict(zip(columns, row[1:], strict=True))
                 leaf, digest = blob(found.pop("leaf")), blob(found.pop("leaf_hash")).hex()
-                yield Record("release", {**found, "leaf_hash": digest}, leaf)  # type: ignore[dict-item]
+                yield BackupBodyRecord("release", {**found, "leaf_hash": digest}, leaf)  # type: ignore[dict-item]
             after = number(rows[-1][0])
 
     def statement(self, writer: BackupWriter, sequence: int) -> BackupStatement:
@@ -184,14 +186,14 @@ class Snapshot:
 
 
 def write_backup(
-    sink: Sink, keystore: Keystore, config: CustodianConfig, recipients: Sequence[bytes], now: int
+    sink: ByteSink, keystore: Keystore, config: CustodianConfig, recipients: Sequence[bytes], now: int
 ) -> BackupStatement:
     """Write a complete backup of a stopped custodian. Raises the errors of :class:`Snapshot`, and ``STORAGE``."""
     return _write(sink, keystore, config, recipients, Snapshot(keystore, config, now))
 
 
 def write_epoch(
-    sink: Sink, keystore: Keystore, config: CustodianConfig, recipient: bytes, now: int, where: tuple[str, int]
+    sink: ByteSink, keystore: Keystore, config: CustodianConfig, recipient: bytes, now: int, where: tuple[str, int]
 ) -> BackupStatement:
     """Write one epoch in the format of a backup, for a drill that restores it. It is not recorded as a backup. Raises
     the errors of :class:`Snapshot`."""
@@ -199,7 +201,7 @@ def write_epoch(
 
 
 def _write(
-    sink: Sink,
+    sink: ByteSink,
     keystore: Keystore,
     config: CustodianConfig,
     recipients: Sequence[bytes],
@@ -216,10 +218,12 @@ def _write(
     return statement
 
 
-def epoch_records(keystore: Keystore, row: EpochRow, *, activated_at: int = 0, ended_at: int = 0) -> Iterator[Record]:
+def epoch_records(
+    keystore: Keystore, row: EpochRow, *, activated_at: int = 0, ended_at: int = 0
+) -> Iterator[BackupBodyRecord]:
     """The records of one epoch: its certificate, and its seeds in pieces. There are no seeds if the epoch is destroyed
     or a token holds them."""
-    yield Record(
+    yield BackupBodyRecord(
         "epoch",
         {
             "activated_at": activated_at,
@@ -237,7 +241,7 @@ def epoch_records(keystore: Keystore, row: EpochRow, *, activated_at: int = 0, e
         return
     for piece in keystore.seeds_in_pieces(row):
         for some in _in_runs(plain(piece), SEEDS_EACH):
-            yield Record("seeds", {"epoch": row.epoch, "key_id": row.key_id}, pack_seeds(some))
+            yield BackupBodyRecord("seeds", {"epoch": row.epoch, "key_id": row.key_id}, pack_seeds(some))
 
 
 def _held(keystore: Keystore) -> str:
@@ -254,12 +258,12 @@ def _in_runs(seeds: dict[int, bytes], size: int) -> Iterator[dict[int, bytes]]:
 # -- the small tables --------------------------------------------------------------------------------------------------
 
 
-def _rosters(keystore: Keystore) -> Iterator[Record]:
+def _rosters(keystore: Keystore) -> Iterator[BackupBodyRecord]:
     for digest, version, payload in keystore.select("SELECT digest, version, payload FROM rosters ORDER BY version"):
-        yield Record("roster", {"digest": str(digest), "version": number(version)}, blob(payload))
+        yield BackupBodyRecord("roster", {"digest": str(digest), "version": number(version)}, blob(payload))
 
 
-def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) -> Iterator[Record]:
+def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) -> Iterator[BackupBodyRecord]:
     yield from _rosters(keystore)
     yield from _roster_files(keystore, config)
     yield from _files(config, roster)
@@ -275,9 +279,9 @@ def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) 
             "root": blob(root).hex(),
             "size": number(size),
         }
-        yield Record("checkpoint", members, blob(note))
+        yield BackupBodyRecord("checkpoint", members, blob(note))
     for alarm in LedgerStore(keystore).alarms():
-        yield Record(
+        yield BackupBodyRecord(
             "alarm",
             {
                 "cleared_at": alarm.cleared_at or 0,
@@ -291,7 +295,7 @@ def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) 
     for kind, version, digest, envelope, accepted_at in keystore.select(
         "SELECT kind, version, digest, envelope, accepted_at FROM bulletins ORDER BY kind"
     ):
-        yield Record(
+        yield BackupBodyRecord(
             "bulletin",
             {
                 "accepted_at": number(accepted_at),
@@ -303,7 +307,7 @@ def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) 
         )
 
 
-def _roster_files(keystore: Keystore, config: CustodianConfig) -> Iterator[Record]:
+def _roster_files(keystore: Keystore, config: CustodianConfig) -> Iterator[BackupBodyRecord]:
     found: dict[int, bytes] = {}
     # The folder can have the next roster already, and a restore needs the signatures on the one in use.
     if in_use := keystore.roster_envelope():
@@ -316,10 +320,10 @@ def _roster_files(keystore: Keystore, config: CustodianConfig) -> Iterator[Recor
             envelope = read_bytes(path, "a roster", _MAX_FILE)
             found.setdefault(peek_roster(envelope).version, envelope)
     for version in sorted(found):
-        yield Record("roster-file", {"version": version}, found[version])
+        yield BackupBodyRecord("roster-file", {"version": version}, found[version])
 
 
-def _files(config: CustodianConfig, roster: Roster) -> Iterator[Record]:
+def _files(config: CustodianConfig, roster: Roster) -> Iterator[BackupBodyRecord]:
     files = {
         CONFIGURATION: config.path(CONFIG_NAME),
         OPERATORS: config.path(config.operators),
@@ -335,15 +339,15 @@ def _files(config: CustodianConfig, roster: Roster) -> Iterator[Record]:
     if roster.cluster_id and config.collateral.exists():
         files[COLLATERAL] = config.collateral
     for name, path in files.items():
-        yield Record("file", {"name": name}, read_bytes(path, f"the custodian's {name}", _MAX_FILE))
+        yield BackupBodyRecord("file", {"name": name}, read_bytes(path, f"the custodian's {name}", _MAX_FILE))
 
 
-def _bases(keystore: Keystore) -> Iterator[Record]:
+def _bases(keystore: Keystore) -> Iterator[BackupBodyRecord]:
     """What the admin's documents were made from. That they override the ledger is left out, because the admin may
     install a stricter one after the backup."""
     for (kind,) in keystore.select("SELECT kind FROM bulletins ORDER BY kind"):
         for (digests,) in keystore.select("SELECT value FROM meta WHERE name = ?", bases_name(str(kind))):
-            yield Record("file", {"name": f"{BASES}{kind}"}, blob(digests))
+            yield BackupBodyRecord("file", {"name": f"{BASES}{kind}"}, blob(digests))
 
 
 def _epoch_rows(keystore: Keystore) -> list[tuple[EpochRow, int, int]]:
@@ -360,11 +364,11 @@ def _digest(certificate: bytes) -> str:
     return peek_certificate(certificate).digest
 
 
-def _records_after_epochs(keystore: Keystore) -> Iterator[Record]:
+def _records_after_epochs(keystore: Keystore) -> Iterator[BackupBodyRecord]:
     times = keystore.select("SELECT ceremony_id, updated_at FROM ceremonies")
     updated = {str(ceremony): number(at) for ceremony, at in times}
     for row in keystore.ceremonies():
-        yield Record(
+        yield BackupBodyRecord(
             "ceremony",
             {
                 "cancelled_from": _state(row.cancelled_from),
@@ -392,29 +396,29 @@ def _records_after_epochs(keystore: Keystore) -> Iterator[Record]:
         }
         # With a gift that fits into no record, one custodian could make every later backup fail.
         gift = each.sealed if len(each.sealed) <= MAX_GIFT else b""
-        yield Record("accusation", about, join(each.statement, gift))
+        yield BackupBodyRecord("accusation", about, join(each.statement, gift))
     yield from _leases(keystore)
     yield from _quarantine(keystore)
     for ak, sealed in keystore.select("SELECT ak, sealed FROM tpm_states ORDER BY ak"):
-        yield Record("tpm", {"ak": str(ak)}, keystore.unseal_row(sealed, "tpm_states", str(ak)))
+        yield BackupBodyRecord("tpm", {"ak": str(ak)}, keystore.unseal_row(sealed, "tpm_states", str(ak)))
 
 
-def _state(state: State | None) -> str:
+def _state(state: CeremonyState | None) -> str:
     """The name of a state in a backup. The format has no *shared*; *proposed* is equivalent, because a restore cancels
     both."""
-    return str(State.PROPOSED if state is State.SHARED else state or "")
+    return str(CeremonyState.PROPOSED if state is CeremonyState.SHARED else state or "")
 
 
-def _leases(keystore: Keystore) -> Iterator[Record]:
+def _leases(keystore: Keystore) -> Iterator[BackupBodyRecord]:
     columns = ("job_id", "recipient_sha256", "key_id", "epoch", "granted_at", "until", "renewals", "revoked")
     rows = keystore.select(f"SELECT sealed, {', '.join(columns)} FROM leases ORDER BY granted_at, job_id")  # noqa: S608
     for sealed, *row in rows:
         members = dict(zip(columns, row, strict=True))
         name = str(members["job_id"]), str(members["recipient_sha256"])
-        yield Record("lease", members, keystore.unseal_row(sealed, "leases", *name))  # type: ignore[arg-type]
+        yield BackupBodyRecord("lease", members, keystore.unseal_row(sealed, "leases", *name))  # type: ignore[arg-type]
 
 
-def _quarantine(keystore: Keystore) -> Iterator[Record]:
+def _quarantine(keystore: Keystore) -> Iterator[BackupBodyRecord]:
     columns = ("reason", "message", "job_id", "evidence_sha256", "raised_at", "lifted_at", "why")
     kept: Iterable[tuple[object, ...]] = keystore.select(
         f"SELECT subjects, {', '.join(columns)} FROM quarantine ORDER BY number"  # noqa: S608
@@ -422,6 +426,6 @@ def _quarantine(keystore: Keystore) -> Iterator[Record]:
     for subjects, *row in kept:
         members = dict(zip(columns, row, strict=True))
         members |= {"lifted_at": members["lifted_at"] or 0, "why": members["why"] or ""}
-        yield Record("quarantine", members, str(subjects).encode())  # type: ignore[arg-type]
+        yield BackupBodyRecord("quarantine", members, str(subjects).encode())  # type: ignore[arg-type]
     for sha256, document in keystore.select("SELECT sha256, document FROM quarantine_evidence ORDER BY sha256"):
-        yield Record("evidence", {"sha256": str(sha256)}, blob(document))
+        yield BackupBodyRecord("evidence", {"sha256": str(sha256)}, blob(document))

@@ -21,16 +21,16 @@ from keyquorum_core.backup.testimony import (
     NONCE_BYTES,
     NONCE_LIFETIME,
     TESTIMONY_VERSION,
-    Known,
+    CustodianKnowledge,
     KnownEpoch,
-    Testimony,
+    RecoveryStatement,
     sign_testimony,
 )
 from keyquorum_core.backup.testimony_checks import (
     OPTIONAL_KINDS,
     Proof,
     UnprovenError,
-    ends_of_epochs,
+    expiries_of_epochs,
     judge,
     open_testimony,
 )
@@ -44,16 +44,16 @@ from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.times import duration, moment
 from keyquorum_custodian.backup.together import JointReturn, roster_of_loss
 from keyquorum_custodian.backup.unproven import RETURN, approved_without, ask_without, withdraw_question
-from keyquorum_custodian.decide.documents import Source
+from keyquorum_custodian.decide.documents import DocumentSource
 from keyquorum_custodian.decide.records import DESTROYED
-from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keys.epochs import EpochsInUse
 from keyquorum_custodian.keystore.database import blob
-from keyquorum_custodian.keystore.restore_state import Mark, RestoreState, write_mark
+from keyquorum_custodian.keystore.restore_state import RestoreRecord, RestoreState, write_restore_record
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.from_backup import lost_before, note_loss
 from keyquorum_custodian.ledger.witness import Witness
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_runtime.system.logs import logger
 
@@ -80,13 +80,13 @@ class Restoration:
         *,
         keystore: Keystore,
         restore_state: RestoreState,
-        approvals: Approvals,
+        approvals: AdminApprovals,
         bulletins: Bulletins,
         kinds: Sequence[str],
         own_kinds: Sequence[str],
-        epochs: Epochs,
+        epochs: EpochsInUse,
         witness: Witness,
-        changes: Changes,
+        changes: LedgerChanges,
         clock: Callable[[], float],
         rng: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
@@ -134,7 +134,7 @@ class Restoration:
         Raises ``STATE`` if this custodian does not need any testimony, and ``APPROVAL`` until the operator has approved
         the restore. If others were lost too, the admin is asked only after the testimonies.
         """
-        self._approved_mark()
+        self._approved_entry()
         nonce = self._rng(NONCE_BYTES)
         self._questions[nonce] = int(self._clock())
         return nonce, {kind: version for kind, (version, _) in self._documents().items()}
@@ -151,7 +151,7 @@ class Restoration:
         Raises the errors of :meth:`challenge` and :func:`judge`, ``STALE`` if the nonce is unknown or too old, and
         ``STORAGE``.
         """
-        mark = self._approved_mark()
+        mark = self._approved_entry()
         now = int(self._clock())
         asked_at = next((at for known, at in self._questions.items() if hmac.compare_digest(known, nonce)), None)
         if asked_at is None or not 0 <= now - asked_at <= NONCE_LIFETIME:
@@ -188,7 +188,7 @@ class Restoration:
         if not self._restore_state.restored:
             return ""
         try:
-            self._approved_mark()
+            self._approved_entry()
         except KeyquorumError as error:
             return error.message
         return self._refused or "waiting for a coordinator to bring the recovery statement of the other custodians"
@@ -210,7 +210,7 @@ class Restoration:
             " and owners their grants, services and delegations; see docs/guides/custodian/restore.md"
         ]
 
-    def _approved_mark(self) -> Mark:
+    def _approved_entry(self) -> RestoreRecord:
         mark = self._restore_state.mark
         if mark is None or not (self._restore_state.restored or self._restore_state.unheard):
             raise StateError(
@@ -239,7 +239,13 @@ class Restoration:
         )
 
     def _judge_jointly(
-        self, joint: JointReturn, mark: Mark, nonce: bytes, now: int, testimonies: Sequence[bytes], cosigned: bytes
+        self,
+        joint: JointReturn,
+        mark: RestoreRecord,
+        nonce: bytes,
+        now: int,
+        testimonies: Sequence[bytes],
+        cosigned: bytes,
     ) -> Proof:
         """The admin is asked when nothing more is on its way, so that one approval is enough."""
         self._first_heard_at = self._first_heard_at or now
@@ -259,7 +265,7 @@ class Restoration:
             self._changes.lost_before = lost_before(self._keystore)
         return proof
 
-    def _judge(self, mark: Mark, nonce: bytes, now: int, testimonies: Sequence[bytes]) -> Proof:
+    def _judge(self, mark: RestoreRecord, nonce: bytes, now: int, testimonies: Sequence[bytes]) -> Proof:
         # A liar that has testified could now be silent, so that a late testimony never counts.
         without = self._roster.quorum_of().ids if mark.proved_at else approved_without(self._keystore, mark)
         try:
@@ -280,21 +286,21 @@ class Restoration:
             )
         return proof
 
-    def _hear_late(self, mark: Mark, nonce: bytes, now: int, testimonies: Sequence[bytes]) -> None:
+    def _hear_late(self, mark: RestoreRecord, nonce: bytes, now: int, testimonies: Sequence[bytes]) -> None:
         """End the epochs that missing custodians report as ended. If they were restored too, they may never count."""
         said = (open_testimony(each, self._me, nonce, self._roster) for each in testimonies)
         # A liar that was heard before could otherwise take epochs away at any time.
         late = [each for each in said if each.custodian in mark.without]
-        proof = self._believed(ends_of_epochs(late, self.known()), now)
+        proof = self._believed(expiries_of_epochs(late, self.known()), now)
         if proof.withhold or proof.retire:
             self._take(mark, proof, "a late recovery statement reports the end of epochs")
 
-    def _take_documents(self, mark: Mark, documents: Iterable[bytes]) -> None:
+    def _take_documents(self, mark: RestoreRecord, documents: Iterable[bytes]) -> None:
         # A testimony can stay missing for good, and the coordinator could then skip every review of the admin.
         if not mark.proved_at:  # check
-            self._accept(documents, Source.LEDGER)
+            self._accept(documents, DocumentSource.LEDGER)
 
-    def _accept(self, documents: Iterable[bytes], source: Source) -> None:
+    def _accept(self, documents: Iterable[bytes], source: DocumentSource) -> None:
         # The admin's approval of the restore stands for the review of these documents.
         for envelope in list(documents)[:_MAX_DOCUMENTS]:
             with contextlib.suppress(KeyquorumError):  # continue without a document that is refused
@@ -331,7 +337,7 @@ class Restoration:
             found.add(roster.digest)
         return found
 
-    def _take(self, mark: Mark, proof: Proof, event: str) -> None:
+    def _take(self, mark: RestoreRecord, proof: Proof, event: str) -> None:
         proved = dataclasses.replace(mark, withheld={**(mark.withheld or {}), **proof.withhold})
         for key_id, epoch in proof.withhold:
             self._epochs.remove(key_id, epoch)
@@ -348,7 +354,7 @@ class Restoration:
                 )
             withdraw_question(self._keystore)
             self._approvals.forget(mark.request_id)
-            write_mark(self._keystore, proved)
+            write_restore_record(self._keystore, proved)
         for (key_id, epoch), retired_at in proof.retire.items():
             self._epochs.retire(key_id, epoch, retired_at)
         self._restore_state.change(proved)
@@ -385,7 +391,7 @@ class Restoration:
         if version < TESTIMONY_VERSION:
             known = dataclasses.replace(known, signed=None)
         unproven = self._restore_state.restored or bool(self._restore_state.unheard)
-        said = Testimony(self._me, subject, nonce.hex(), now, unproven, known)
+        said = RecoveryStatement(self._me, subject, nonce.hex(), now, unproven, known)
         handed: list[bytes] = []
         for kind in self._kinds:
             row = self._keystore.bulletin(kind)
@@ -399,7 +405,7 @@ class Restoration:
 
     # -- this custodian's knowledge --------------------------------------------------------------------------------
 
-    def known(self, subject: str = "") -> Known:
+    def known(self, subject: str = "") -> CustodianKnowledge:
         """This custodian's view of rosters, epochs, documents and the ledger, for ``subject`` or for itself."""
         epochs = {
             (row.key_id, row.epoch): KnownEpoch(
@@ -410,7 +416,7 @@ class Restoration:
             for row in self._keystore.epochs()
         }
         size = self._witness.size
-        return Known(
+        return CustodianKnowledge(
             self._roster.version,
             self._roster.digest,
             epochs,

@@ -21,13 +21,13 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from keyquorum_core.backup.checks import BackupCheck, Checked
+from keyquorum_core.backup.checks import BackupCheck, CheckedBackup
 from keyquorum_core.backup.file import TOKEN, BackupReader
-from keyquorum_core.backup.records import Record, split, unpack_seeds
-from keyquorum_core.ceremony.states import FINAL, MAKING, State
+from keyquorum_core.backup.records import BackupBodyRecord, split, unpack_seeds
+from keyquorum_core.ceremony.states import FINAL, MAKING, CeremonyState
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS
@@ -50,23 +50,23 @@ from keyquorum_custodian.decide.documents import Operators
 from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.records import Accusation
-from keyquorum_custodian.keystore.restore_state import RESTORE, Mark, write_mark
+from keyquorum_custodian.keystore.restore_state import RESTORE, RestoreRecord, write_restore_record
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 from keyquorum_custodian.trust.bulletins import bases_name
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_runtime.disk import atomic
 
 _PLACES: Final = ("roster", "operators", "owners", "bulletins", "rosters")
 _HEAD: Final = ("roster", "roster-file", "file")
-_SIGNED: Final = frozenset({State.CONFIRMED, State.ACTIVE})
+_SIGNED: Final = frozenset({CeremonyState.CONFIRMED, CeremonyState.ACTIVE})
 """States in which a custodian has signed an epoch's certificate."""
 _CANCELLED: Final = "this custodian was restored from a backup and has a new identity"
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Restored:
+class RestoredCustodian:
     """The result of a restore.
 
     ``card`` is for the operators to put into the roster. ``checked`` describes the backup. ``request_id`` names the
@@ -76,13 +76,13 @@ class Restored:
 
     config: CustodianConfig
     card: EnrolmentCard
-    checked: Checked
+    checked: CheckedBackup
     request_id: str
     moved: Mapping[str, str]
 
 
 def restore(
-    source: Source,
+    source: ByteSource,
     recipient: RecipientKey,
     directory: Path,
     sealing: str | Wrapping,
@@ -96,7 +96,7 @@ def restore(
     opslimit: int = keywrap.DEFAULT_OPSLIMIT,
     memlimit: int = keywrap.DEFAULT_MEMLIMIT,
     keystore: type[Keystore] = Keystore,
-) -> Restored:
+) -> RestoredCustodian:
     """Create the custodian's folder ``directory`` from a backup.
 
     - ``sealing``: a passphrase, or another scheme that is ready to seal.
@@ -111,7 +111,7 @@ def restore(
     records = _checked(reader.records(recipient), check)
     head, files, first = _head(records)
     config = _config(files, directory, reader, changes or {})
-    done: list[Checked] = []
+    done: list[CheckedBackup] = []
 
     def furnish(folder: Path, store: Keystore) -> None:
         _write_files(folder, config, files, head, operators_file)
@@ -144,19 +144,21 @@ def restore(
     old = parse_config(files[CONFIGURATION], directory)
     paths = {name: getattr(old, name) for name in (*_PLACES, "policy_signers")}
     moved = {name: path for name, path in paths.items() if path != getattr(config, name)}
-    return Restored(config, card, done[0], _request_id(done[0]), moved)
+    return RestoredCustodian(config, card, done[0], _request_id(done[0]), moved)
 
 
-def _checked(records: Iterator[Record], check: BackupCheck) -> Iterator[Record]:
+def _checked(records: Iterator[BackupBodyRecord], check: BackupCheck) -> Iterator[BackupBodyRecord]:
     for record in records:
         check.take(record)
         yield record
 
 
-def _head(records: Iterator[Record]) -> tuple[list[Record], dict[str, bytes], list[Record]]:
+def _head(
+    records: Iterator[BackupBodyRecord],
+) -> tuple[list[BackupBodyRecord], dict[str, bytes], list[BackupBodyRecord]]:
     """Read the records that are needed before the keystore can be created. Returns rosters, files, and the first other
     record."""
-    head: list[Record] = []
+    head: list[BackupBodyRecord] = []
     files: dict[str, bytes] = {}
     for record in records:
         if record.kind not in _HEAD:
@@ -199,7 +201,7 @@ def _inside(name: str) -> bool:
 
 
 def _write_files(
-    folder: Path, config: CustodianConfig, files: Mapping[str, bytes], head: list[Record], operators: bytes
+    folder: Path, config: CustodianConfig, files: Mapping[str, bytes], head: list[BackupBodyRecord], operators: bytes
 ) -> None:
     """Write the files of the old custodian's admin, but ``operators`` instead of the operators file in the
     backup."""
@@ -235,7 +237,7 @@ def _write_bulletins(folder: Path, store: Keystore) -> None:
         atomic.write_staged(folder / name, blob(envelope))
 
 
-def _insert(store: Keystore, record: Record, now: int) -> None:
+def _insert(store: Keystore, record: BackupBodyRecord, now: int) -> None:
     """Store a checked record. Call this inside the transaction."""
     text, number, data = record.text, record.number, record.data
     match record.kind:
@@ -294,7 +296,7 @@ def _insert(store: Keystore, record: Record, now: int) -> None:
             _insert_release(store, record)
 
 
-def _insert_epoch(store: Keystore, record: Record) -> None:
+def _insert_epoch(store: Keystore, record: BackupBodyRecord) -> None:
     store.take_epoch(record.text("key_id"), record.number("epoch"), record.text("ceremony_id"))
     state = record.text("state")
     if record.text("held") == TOKEN and state != DESTROYED:
@@ -313,13 +315,13 @@ def _insert_epoch(store: Keystore, record: Record) -> None:
     )
 
 
-def _insert_ceremony(store: Keystore, record: Record, now: int) -> None:
+def _insert_ceremony(store: Keystore, record: BackupBodyRecord, now: int) -> None:
     state, cause, came_from = record.text("state"), record.text("cause"), record.text("cancelled_from")
     updated_at = record.number("updated_at")
-    if state == State.ERASED:  # the seeds are erased; only the old identity could sign the receipt
-        state = State.DESTROYED
-    elif state not in FINAL and state != State.CANCELLED:
-        state, cause, came_from, updated_at = State.CANCELLED, _CANCELLED, state, now
+    if state == CeremonyState.ERASED:  # the seeds are erased; only the old identity could sign the receipt
+        state = CeremonyState.DESTROYED
+    elif state not in FINAL and state != CeremonyState.CANCELLED:
+        state, cause, came_from, updated_at = CeremonyState.CANCELLED, _CANCELLED, state, now
     store.change(
         "INSERT INTO ceremonies (ceremony_id, kind, key_id, epoch, state, cancelled_from, plan, signers, cause,"
         " updated_at) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -338,7 +340,7 @@ def _insert_ceremony(store: Keystore, record: Record, now: int) -> None:
         store.take_epoch(record.text("key_id"), record.number("epoch"), record.text("ceremony_id"))
 
 
-def _insert_lease(store: Keystore, record: Record) -> None:
+def _insert_lease(store: Keystore, record: BackupBodyRecord) -> None:
     name = record.text("job_id"), record.text("recipient_sha256")
     store.change(
         "INSERT INTO leases (job_id, recipient_sha256, key_id, epoch, granted_at, until, renewals, revoked, sealed)"
@@ -354,7 +356,7 @@ def _insert_lease(store: Keystore, record: Record) -> None:
     )
 
 
-def _insert_quarantine(store: Keystore, record: Record) -> None:
+def _insert_quarantine(store: Keystore, record: BackupBodyRecord) -> None:
     store.change(
         "INSERT INTO quarantine (subjects, reason, message, job_id, evidence_sha256, raised_at, lifted_at, why)"
         " VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
@@ -369,7 +371,7 @@ def _insert_quarantine(store: Keystore, record: Record) -> None:
     )
 
 
-def _insert_release(store: Keystore, record: Record) -> None:
+def _insert_release(store: Keystore, record: BackupBodyRecord) -> None:
     store.change(
         "INSERT INTO releases (leaf_hash, leaf, owner, released_at, window, development, policy_sha256, policy_version,"
         " decision_sha256) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -385,7 +387,7 @@ def _insert_release(store: Keystore, record: Record) -> None:
     )
 
 
-def _finish(store: Keystore, checked: Checked, now: int) -> None:
+def _finish(store: Keystore, checked: CheckedBackup, now: int) -> None:
     """Store the restore mark and the request to the operator. Call this inside the transaction."""
     statement = checked.statement
     keep_sequence(store, statement.sequence)
@@ -395,18 +397,20 @@ def _finish(store: Keystore, checked: Checked, now: int) -> None:
     time = max(statement.highest_time, statement.created_at)
     store.change("INSERT OR REPLACE INTO meta VALUES ('highest-time', ?)", time.to_bytes(8, "big"))
     request_id = _request_id(checked)
-    write_mark(store, Mark(statement.backup_id, statement.digest, request_id, now, backed_up_at=statement.created_at))
-    approvals = Approvals(store, (), lambda: now)
+    write_restore_record(
+        store, RestoreRecord(statement.backup_id, statement.digest, request_id, now, backed_up_at=statement.created_at)
+    )
+    approvals = AdminApprovals(store, (), lambda: now)
     approvals.ask(
         request_id, RESTORE, statement.digest, "the operator who restored the backup", _difference(checked, now)
     )
 
 
-def _request_id(checked: Checked) -> str:
+def _request_id(checked: CheckedBackup) -> str:
     return H("keyquorum/v1/restore", checked.statement.backup_id.encode()).hex()[:32]
 
 
-def _difference(checked: Checked, now: int) -> list[str]:
+def _difference(checked: CheckedBackup, now: int) -> list[str]:
     """The lines that describe the restore to the operator."""
     statement = checked.statement
     age = max(0, now - statement.created_at)

@@ -11,8 +11,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.backup.testimony import Testimony
-from keyquorum_core.deciding import is_deciding
+from keyquorum_core.backup.testimony import RecoveryStatement
+from keyquorum_core.deciding import is_commit_quorum
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.ledger.log_keys import log_name
@@ -21,11 +21,11 @@ from keyquorum_core.times import moment
 from keyquorum_custodian.backup.unproven import RETURN, withdraw_question
 from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED
 from keyquorum_custodian.decide.replacements import have_stopped, seeds_for
-from keyquorum_custodian.keystore.restore_state import Mark
+from keyquorum_custodian.keystore.restore_state import RestoreRecord
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.witness import Witness
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 
 _NAMED_EPOCHS: Final = 20
 _COSIGNING_SECONDS: Final = 60
@@ -69,9 +69,9 @@ class JointReturn:
         before: Roster,
         roster: Roster,
         keystore: Keystore,
-        approvals: Approvals,
+        approvals: AdminApprovals,
         witness: Witness,
-        changes: Changes,
+        changes: LedgerChanges,
     ) -> None:
         self._me = me
         self._before = before
@@ -86,8 +86,8 @@ class JointReturn:
 
     def require_approval(
         self,
-        mark: Mark,
-        testimonies: Sequence[Testimony],
+        mark: RestoreRecord,
+        testimonies: Sequence[RecoveryStatement],
         missing: Mapping[str, str],
         lacking: Collection[tuple[str, int]],
         cosigned: bytes,
@@ -121,7 +121,7 @@ class JointReturn:
             next_step=f"To approve: keyquorum-custodian approve {subject[:32]}",
         )
 
-    def _subject(self, mark: Mark, missing: Collection[str], *, is_whole: bool) -> str:
+    def _subject(self, mark: RestoreRecord, missing: Collection[str], *, is_whole: bool) -> str:
         parts = mark.statement, self._roster.digest, "whole" if is_whole else "lost", *sorted(missing)
         return H("keyquorum/v1/return-together", *(part.encode() for part in parts)).hex()
 
@@ -131,7 +131,12 @@ class JointReturn:
         return None if row is None else row.decision
 
     def _reach(
-        self, testimonies: Sequence[Testimony], missing: Collection[str], cosigned: bytes, backed_up_at: int, now: int
+        self,
+        testimonies: Sequence[RecoveryStatement],
+        missing: Collection[str],
+        cosigned: bytes,
+        backed_up_at: int,
+        now: int,
     ) -> _Reach:
         size = self._witness.size
         has_longest = all(each.known.ledger_size <= size for each in testimonies if each.known.log == self._witness.log)
@@ -139,7 +144,7 @@ class JointReturn:
         survivors = {each.custodian for each in testimonies if not each.restored}.intersection(voters.ids)
         survivors -= {*self.peers, *missing}
         # Every decision had a cosignature of one of these.
-        if survivors and not is_deciding(voters, set(voters.ids) - survivors):
+        if survivors and not is_commit_quorum(voters, set(voters.ids) - survivors):
             return _Reach(now, f"by the recovery statement of {', '.join(sorted(survivors))}", has_longest)
         if date := self._cosigned_at(cosigned, backed_up_at, now, may_be_smaller=bool(survivors)):
             return _Reach(date, "by the cosignatures of the lost custodians", has_longest)
@@ -168,7 +173,7 @@ class JointReturn:
         has_read_all = reader is not None and reader.read >= self._witness.size
         return has_read_all and max(self._changes.time, backed_up_at) <= date
 
-    def _restore_lines(self, mark: Mark) -> Sequence[str]:
+    def _restore_lines(self, mark: RestoreRecord) -> Sequence[str]:
         row = self._keystore.approval_of(mark.request_id, mark.statement)
         return () if row is None else row.difference
 

@@ -13,22 +13,24 @@ from typing import Final
 from keyquorum_core.backup.testimony_checks import UnprovenError
 from keyquorum_core.encoding.transcript import H
 from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED
-from keyquorum_custodian.keystore.restore_state import Mark, write_mark
+from keyquorum_custodian.keystore.restore_state import RestoreRecord, write_restore_record
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 
 RETURN: Final = "return"
 """The kind of the request for approval."""
 
 
-def approved_without(keystore: Keystore, mark: Mark) -> frozenset[str] | None:
+def approved_without(keystore: Keystore, mark: RestoreRecord) -> frozenset[str] | None:
     """The custodians whose testimony the operator agreed to do without; None if the operator has not approved this."""
     subject = _subject(mark, mark.without)
     row = keystore.approval_of(subject[:32], subject)
     return frozenset(mark.without) if row is not None and row.decision == APPROVED else None
 
 
-def ask_without(keystore: Keystore, approvals: Approvals, mark: Mark, error: UnprovenError) -> Mark:
+def ask_without(
+    keystore: Keystore, approvals: AdminApprovals, mark: RestoreRecord, error: UnprovenError
+) -> RestoreRecord:
     """Ask the operator to approve a return without the missing testimonies. This replaces an earlier question about
     other custodians.
 
@@ -44,7 +46,7 @@ def ask_without(keystore: Keystore, approvals: Approvals, mark: Mark, error: Unp
             withdraw_question(keystore)
             if row is None or not row.decision:
                 approvals.ask(request_id, RETURN, subject, "this custodian", _difference(error.missing))
-            write_mark(keystore, mark)
+            write_restore_record(keystore, mark)
     if row is not None and row.decision == REJECTED:
         error.next_step = "Start these custodians again. This custodian's admin rejected a return without them."
     else:
@@ -57,7 +59,7 @@ def withdraw_question(keystore: Keystore) -> None:
     keystore.change("DELETE FROM approvals WHERE kind = ? AND decision = ''", RETURN)
 
 
-def _subject(mark: Mark, names: tuple[str, ...]) -> str:
+def _subject(mark: RestoreRecord, names: tuple[str, ...]) -> str:
     return H("keyquorum/v1/return-without", mark.statement.encode(), *(name.encode() for name in names)).hex()
 
 

@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.ceremony.states import PLAN_LIFETIME, State, Step
+from keyquorum_core.ceremony.states import PLAN_LIFETIME, CeremonyState, CeremonyStep
 from keyquorum_core.changes.cancellations import Cancellation, ceremony_topic, consent_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, MAX_BULLETIN_ENVELOPE
-from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.decide.ceremonies.approval import APPROVED
 from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.database import blob, number
@@ -52,7 +52,7 @@ class _Consent:
 class OpenConsents:
     """Used from the keystore's thread."""
 
-    def __init__(self, seat: CeremonySeat) -> None:
+    def __init__(self, seat: CeremonyContext) -> None:
         self._seat = seat
 
     def offers(self) -> list[bytes]:
@@ -96,11 +96,11 @@ class OpenConsents:
 
     def _open(self) -> Iterator[_Consent]:
         seat = self._seat
-        for row in seat.keystore.select(_CONSENTS, str(Step.PROPOSE)):
+        for row in seat.keystore.select(_CONSENTS, str(CeremonyStep.PROPOSE)):
             ceremony_id, key_id, epoch, state, since, signers, answer = row
             age = seat.now() - number(since)
             consent = _Consent(
-                str(ceremony_id), str(key_id), number(epoch), state == State.CANCELLED, age, bool(signers)
+                str(ceremony_id), str(key_id), number(epoch), state == CeremonyState.CANCELLED, age, bool(signers)
             )
             # A fork can undo an undecided cancellation.
             if any(seat.changes.decided(topic) for topic in consent.topics):

@@ -14,22 +14,22 @@ from typing import Protocol, TypeVar
 
 from keyquorum_core.ceremony.make import Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, open_plan
-from keyquorum_core.ceremony.states import MOVES, Kind, State, Step
+from keyquorum_core.ceremony.states import MOVES, CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.changes.epochs import erasure_of
 from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.canary import Canary
-from keyquorum_custodian.decide.ceremonies.seat import Seat, Work
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts, Offload
 from keyquorum_custodian.decide.permits import StepPermit
-from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
+from keyquorum_custodian.decide.records import CeremonyRecordRow, EpochRow
 from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keys.epochs import EpochsInUse
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.offload import on_the_spot
 
 
@@ -42,7 +42,7 @@ S = TypeVar("S", bound=_Statement)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CeremonySeat(Seat):
+class CeremonyContext(CeremonyFacts):
     """One custodian's identity, roster and stores, as its ceremony steps use them. ``clock`` returns unix seconds.
 
     Methods that only open or sign statements can be called from any thread, all others from the keystore's thread.
@@ -50,16 +50,16 @@ class CeremonySeat(Seat):
 
     identity: Identity
     keystore: Keystore
-    epochs: Epochs
+    epochs: EpochsInUse
     certificates: Certificates
     canary: Canary
     restore_state: RestoreState
-    changes: Changes
-    work: Work = on_the_spot
+    changes: LedgerChanges
+    work: Offload = on_the_spot
     permit: StepPermit | None = None
     """Only the seat of a checked step has one."""
 
-    def row(self, ceremony_id: str) -> CeremonyRow:
+    def row(self, ceremony_id: str) -> CeremonyRecordRow:
         """The stored record of a ceremony. Raises ``NOT_FOUND``."""
         row = self.keystore.ceremony(ceremony_id)
         if row is None:
@@ -71,7 +71,7 @@ class CeremonySeat(Seat):
             )
         return row
 
-    def stored(self, row: CeremonyRow, step: Step, request: bytes, target: State) -> bytes | None:
+    def stored(self, row: CeremonyRecordRow, step: CeremonyStep, request: bytes, target: CeremonyState) -> bytes | None:
         """The stored answer to a repeated request, or None if this step has no answer yet.
 
         Raises ``STATE`` if the ceremony was cancelled, and ``CEREMONY`` if the request differs from the answered one.
@@ -82,19 +82,19 @@ class CeremonySeat(Seat):
             return None
         # The answer was for the custodians of the plan's roster. Some of them may have been removed since.
         self.in_force(row)  # check
-        if row.state is State.CANCELLED:
+        if row.state is CeremonyState.CANCELLED:
             raise wrong_state(row, target)
         # A coordinator could get two different answers to one step, and show each to some custodians.
         if found[0] != request:
             raise another_request(row, step, found[0], request)
         return found[1]
 
-    def plan(self, row: CeremonyRow, target: State) -> CeremonyPlan:
+    def plan(self, row: CeremonyRecordRow, target: CeremonyState) -> CeremonyPlan:
         """The plan of a ceremony, after checking that it may move to ``target`` and is for the roster in force."""
         check_move(row, target)
         return self.in_force(row)
 
-    def in_force(self, row: CeremonyRow) -> CeremonyPlan:
+    def in_force(self, row: CeremonyRecordRow) -> CeremonyPlan:
         """The plan of a ceremony. Raises ``CEREMONY`` if it is for another roster than the one in force, and as
         :meth:`require_newest_roster` does."""
         plan = CeremonyPlan.parse(row.plan)
@@ -110,7 +110,7 @@ class CeremonySeat(Seat):
         self.require_newest_roster()
         return plan
 
-    async def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:
+    async def seeds(self, row: EpochRow | CeremonyRecordRow) -> dict[int, Seed]:
         """See :func:`keyquorum_custodian.keys.seeds.for_step`."""
         return await seeds.for_step(self.permit, self.keystore, row, self.work)
 
@@ -118,17 +118,17 @@ class CeremonySeat(Seat):
         """The plan, if enough operators of the roster have signed it."""
         return open_plan(envelope, self.roster.operator_identities(), self.roster.operator_threshold, by_ledger=True)
 
-    def is_bound(self, kind: Kind) -> bool:
+    def is_bound(self, kind: CeremonyKind) -> bool:
         """Whether the new seeds depend on the headers. The plan names the roster, so all participants agree on this."""
-        return kind is Kind.ROTATE
+        return kind is CeremonyKind.ROTATE
 
-    def store_proposal(self, row: CeremonyRow, answer: bytes, *, fresh: bool) -> None:
+    def store_proposal(self, row: CeremonyRecordRow, answer: bytes, *, fresh: bool) -> None:
         """Inside a transaction. ``fresh``: the row is not stored yet."""
         if fresh:
             self.keystore.insert_ceremony(row, self.now())
         else:
-            self.keystore.move_ceremony(row.ceremony_id, State.PROPOSED, self.now())
-        self.keystore.save_answer(row.ceremony_id, Step.PROPOSE, hashlib.sha256(row.plan).digest(), answer)
+            self.keystore.move_ceremony(row.ceremony_id, CeremonyState.PROPOSED, self.now())
+        self.keystore.save_answer(row.ceremony_id, CeremonyStep.PROPOSE, hashlib.sha256(row.plan).digest(), answer)
 
     def consent(self, plan: CeremonyPlan) -> bytes:
         """This custodian's consent to a checked plan for an erasure."""
@@ -160,19 +160,19 @@ class CeremonySeat(Seat):
         return sign(self.identity, payload_type, payload)
 
     @staticmethod
-    def digest(step: Step, items: Iterable[bytes]) -> bytes:
+    def digest(step: CeremonyStep, items: Iterable[bytes]) -> bytes:
         """The digest of a request whose items may arrive in any order."""
         return hashlib.sha256(transcript(f"keyquorum/v1/{step}", *sorted(items))).digest()
 
 
-def check_move(row: CeremonyRow, target: State) -> None:
+def check_move(row: CeremonyRecordRow, target: CeremonyState) -> None:
     """Raise ``STATE`` unless :data:`MOVES` allows the ceremony to move to ``target``."""
     # A coordinator could skip a step, or go on after a cancellation.
     if target not in MOVES[row.kind][row.state]:
         raise wrong_state(row, target)
 
 
-def wrong_state(row: CeremonyRow, target: State) -> StateError:
+def wrong_state(row: CeremonyRecordRow, target: CeremonyState) -> StateError:
     allowed = sorted(state for state, targets in MOVES[row.kind].items() if target in targets)
     ended = f" ({row.cause})" if row.cause else ""
     return StateError(
@@ -180,11 +180,11 @@ def wrong_state(row: CeremonyRow, target: State) -> StateError:
         f"ceremony {row.ceremony_id} cannot become {target} now",
         expected=" or ".join(allowed),
         actual=f"{row.state}{ended}",
-        next_step="Propose a new ceremony." if row.state is State.CANCELLED else "",
+        next_step="Propose a new ceremony." if row.state is CeremonyState.CANCELLED else "",
     )
 
 
-def another_request(row: CeremonyRow, step: Step, expected: bytes, actual: bytes) -> RefusedError:
+def another_request(row: CeremonyRecordRow, step: CeremonyStep, expected: bytes, actual: bytes) -> RefusedError:
     return RefusedError(
         Reason.CEREMONY,
         f"ceremony {row.ceremony_id} already had a different {step} request",

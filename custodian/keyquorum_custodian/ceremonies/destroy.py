@@ -24,24 +24,24 @@ from keyquorum_core.ceremony.destroy import (
     DestructionReceipt,
 )
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_date
-from keyquorum_core.ceremony.states import State, Step
+from keyquorum_core.ceremony.states import CeremonyState, CeremonyStep
 from keyquorum_core.changes.epochs import Erasure
 from keyquorum_core.errors import KeyquorumError, StateError
 from keyquorum_core.legacy.epoch_lists import ImportedEpoch, old_epoch
-from keyquorum_custodian.ceremonies.context import CeremonySeat, wrong_state
+from keyquorum_custodian.ceremonies.context import CeremonyContext, wrong_state
 from keyquorum_custodian.decide.ceremonies.destroying import was_stopped
-from keyquorum_custodian.decide.records import DESTROYED, CeremonyRow
+from keyquorum_custodian.decide.records import DESTROYED, CeremonyRecordRow
 from keyquorum_custodian.keys.epochs import load_epoch
 from keyquorum_runtime.system.logs import logger
 
 
-class Destroying:
+class DestroyParticipant:
     """One custodian's part in destroying epochs."""
 
-    def __init__(self, seat: CeremonySeat) -> None:
+    def __init__(self, seat: CeremonyContext) -> None:
         self._seat = seat
 
-    def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
+    def propose(self, row: CeremonyRecordRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan, and return this custodian's signed consent. ``fresh``: the row is not stored yet."""
         seat = self._seat
         answer = seat.consent(plan)
@@ -59,11 +59,11 @@ class Destroying:
         """
         seat, store = self._seat, self._seat.keystore
         row = seat.row(ceremony_id)
-        done = store.answer(ceremony_id, Step.ERASE)
+        done = store.answer(ceremony_id, CeremonyStep.ERASE)
         if done is not None:
             return done[1]
-        if row.state is not State.ERASED:
-            plan = seat.plan(row, State.ERASED)
+        if row.state is not CeremonyState.ERASED:
+            plan = seat.plan(row, CeremonyState.ERASED)
             # A coordinator could keep the consents, and erase when owners need the epoch again.
             # Redundant: Steps checks the date before each step. It is repeated because an erasure cannot be undone.
             check_date(plan, seat.now())
@@ -90,7 +90,7 @@ class Destroying:
             return
         rows = seat.keystore.ceremonies_of(erasure.key_id, erasure.epoch)
         own = next((each for each in rows if hashlib.sha256(each.plan).hexdigest() == erasure.plan), None)
-        waiting = own if own is not None and own.state is State.PROPOSED else None
+        waiting = own if own is not None and own.state is CeremonyState.PROPOSED else None
         seat.epochs.remove(erasure.key_id, erasure.epoch)
         self._erase(erasure.key_id, erasure.epoch, waiting)
         with contextlib.suppress(StateError):  # the file is being read; *erase* or the next start overwrites it
@@ -119,7 +119,7 @@ class Destroying:
                 with contextlib.suppress(StateError):  # as in `carry_out`
                     seat.keystore.scrub()
 
-    def _erase(self, key_id: str, number: int, row: CeremonyRow | None) -> None:
+    def _erase(self, key_id: str, number: int, row: CeremonyRecordRow | None) -> None:
         store, now = self._seat.keystore, self._seat.now()
         epoch = store.epoch(key_id, number)
         with store.transaction():
@@ -128,19 +128,19 @@ class Destroying:
                 erased += store.drop_secrets(other.ceremony_id)
             store.end_epoch(key_id, number, now)
             if row is not None:
-                store.move_ceremony(row.ceremony_id, State.ERASED, now, f"{erased}")
+                store.move_ceremony(row.ceremony_id, CeremonyState.ERASED, now, f"{erased}")
 
-    def finish(self, row: CeremonyRow) -> bytes:
+    def finish(self, row: CeremonyRecordRow) -> bytes:
         """Overwrite the deleted seeds in the database file, and return the signed receipt. The state must be
         *erased*."""
         seat, store = self._seat, self._seat.keystore
-        if row.state is not State.ERASED:
-            raise wrong_state(row, State.DESTROYED)
+        if row.state is not CeremonyState.ERASED:
+            raise wrong_state(row, CeremonyState.DESTROYED)
         store.scrub()
         plan, now = CeremonyPlan.parse(row.plan), seat.now()
         receipt = DestructionReceipt(plan.digest, seat.me, int(row.cause or 0), now)
         answer = seat.sign(DESTRUCTION_RECEIPT_TYPE, receipt.to_payload())
         with store.transaction():
-            store.move_ceremony(row.ceremony_id, State.DESTROYED, now)
-            store.save_answer(row.ceremony_id, Step.ERASE, hashlib.sha256(row.plan).digest(), answer)
+            store.move_ceremony(row.ceremony_id, CeremonyState.DESTROYED, now)
+            store.save_answer(row.ceremony_id, CeremonyStep.ERASE, hashlib.sha256(row.plan).digest(), answer)
         return answer

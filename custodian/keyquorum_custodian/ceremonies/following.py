@@ -18,16 +18,16 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
 from keyquorum_core.legacy import epoch_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_custodian.ceremonies.context import CeremonySeat
-from keyquorum_custodian.ceremonies.destroy import Destroying
-from keyquorum_custodian.ceremonies.make import Making
+from keyquorum_custodian.ceremonies.context import CeremonyContext
+from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
+from keyquorum_custodian.ceremonies.make import MakeParticipant
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.offload import at_once
 from keyquorum_runtime.system.logs import logger
 
 
-class Following:
+class LedgerEffects:
     """A listener for the ledger's changes; used from the keystore's thread.
 
     ``keep`` stores a notice. It also gets the leaf, a unix time at which the ledger did not have it yet or 0, and
@@ -35,7 +35,7 @@ class Following:
     """
 
     def __init__(
-        self, seat: CeremonySeat, keep: Callable[[Notice, int, int, bool], None], trusts_log: Callable[[], bool]
+        self, seat: CeremonyContext, keep: Callable[[Notice, int, int, bool], None], trusts_log: Callable[[], bool]
     ) -> None:
         self._trusts_log = trusts_log
         self._seat = seat
@@ -67,26 +67,28 @@ class Following:
             else:
                 self._register(change)
             self._restricted = change.index + 1
-        if followed >= changes.decided_size:
+        if followed >= changes.committed_size:
             return
         has_released = False
         for kind, change in changes.valid((KEY, EPOCH, epoch_lists.KIND, waiting.KIND), followed):
             # A fork must have no lasting effect.
-            if change.index >= changes.decided_size:
+            if change.index >= changes.committed_size:
                 break
             if kind == waiting.KIND:
                 self._end_waiting(change)
             elif kind == KEY:
                 self._activate(change.content)
             elif kind == epoch_lists.KIND:
-                Destroying(self._seat).follow_import()
+                DestroyParticipant(self._seat).follow_import()
             else:
                 self._release(change)
             has_released |= kind != KEY
         if has_released:
-            self._keep_undecided()
-        changes.follow_keys(changes.decided_size)
-        self._entered_after = {leaf: time for leaf, time in self._entered_after.items() if leaf >= changes.decided_size}
+            self._keep_pending()
+        changes.follow_keys(changes.committed_size)
+        self._entered_after = {
+            leaf: time for leaf, time in self._entered_after.items() if leaf >= changes.committed_size
+        }
 
     def _retire(self, key_id: str, newest: int) -> None:
         seat = self._seat
@@ -119,7 +121,7 @@ class Following:
             return
         try:
             # If this is lost, the certificate is applied again. The seeds are on the disk since *confirm*.
-            at_once(Making(seat).activate(plan.ceremony_id, certificate, durable=False))
+            at_once(MakeParticipant(seat).activate(plan.ceremony_id, certificate, durable=False))
         except KeyquorumError as error:
             if error.reason is Reason.STORAGE:
                 raise
@@ -128,15 +130,15 @@ class Following:
     def _release(self, entered: InForce) -> None:
         change = peek_bulletin(entered.content)
         if change.kind == ERASURE:
-            Destroying(self._seat).carry_out(Erasure.read(change))
+            DestroyParticipant(self._seat).carry_out(Erasure.read(change))
         elif not (value := Notice.read(change)).notice.waits:
             # Registrations too: if many leaves are read at once, an earlier release has been applied after them.
             self._store(entered, value)
 
-    def _keep_undecided(self) -> None:
+    def _keep_pending(self) -> None:
         """Store the undecided notices again, because an earlier release may just have taken their place."""
         changes = self._seat.changes
-        for _, entered in changes.valid((EPOCH,), changes.decided_size):
+        for _, entered in changes.valid((EPOCH,), changes.committed_size):
             if (value := _keeping(entered)) is not None:
                 self._store(entered, value, decided=False)
 

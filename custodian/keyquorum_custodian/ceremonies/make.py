@@ -33,43 +33,43 @@ from keyquorum_core.ceremony.parts import (
     seal_parts,
 )
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
-from keyquorum_core.ceremony.statements import Statement
-from keyquorum_core.ceremony.states import Kind, State, Step
+from keyquorum_core.ceremony.statements import CeremonyStatement
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import peek_payload, sign_many
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, compact, loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_custodian.ceremonies.context import CeremonySeat, check_move, check_senders, wrong_state
+from keyquorum_custodian.ceremonies.context import CeremonyContext, check_move, check_senders, wrong_state
 from keyquorum_custodian.decide.ceremonies.making import stale
-from keyquorum_custodian.decide.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
+from keyquorum_custodian.decide.records import ACTIVE, RETIRED, CeremonyRecordRow, EpochRow
 from keyquorum_custodian.keys.epochs import Falsify, hold
 from keyquorum_custodian.keys.seeds import load
 from keyquorum_custodian.trust.data_notices import require_no_slots
 
 _MAX_SHARED = 64 << 20
 
-S = TypeVar("S", bound=Statement)
+S = TypeVar("S", bound=CeremonyStatement)
 
 
 @dataclass(frozen=True, slots=True)
-class Shared:
+class ShareStepAnswer:
     """The answer to *share*: a header (DSSE envelope) and one sealed blob for each co-holder that takes part."""
 
     header: bytes
     parts: tuple[SealedPart, ...]
 
 
-class Making:
+class MakeParticipant:
     """One custodian's steps in *generate* and *rotate* ceremonies."""
 
-    def __init__(self, seat: CeremonySeat) -> None:
+    def __init__(self, seat: CeremonyContext) -> None:
         self._seat = seat
 
     # -- propose, share --------------------------------------------------------------------------------------------
 
-    async def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
+    async def propose(self, row: CeremonyRecordRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan: generate a key for this ceremony, and return it signed. ``fresh``: the row is not stored
         yet."""
         seat = self._seat
@@ -94,13 +94,13 @@ class Making:
             )
         return stored
 
-    def went_by(self, row: CeremonyRow) -> tuple[str, ...]:
+    def went_by(self, row: CeremonyRecordRow) -> tuple[str, ...]:
         """The custodians that take part, as this one recorded them in *share*; empty before that. A coordinator that
         continues another one's ceremony needs them."""
-        shared = self._seat.keystore.answer(row.ceremony_id, Step.SHARE)
+        shared = self._seat.keystore.answer(row.ceremony_id, CeremonyStep.SHARE)
         return () if shared is None else tuple(sorted(_header(_stored_header(shared[1])).keys))
 
-    async def share(self, ceremony_id: str, keys: list[bytes]) -> Shared:
+    async def share(self, ceremony_id: str, keys: list[bytes]) -> ShareStepAnswer:
         """Draw a random part for each seed that this custodian will hold, and seal it to each co-holder that takes
         part.
 
@@ -109,19 +109,19 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        request = seat.digest(Step.SHARE, await self._named(row, keys, CEREMONY_KEY_TYPE))
-        stored = seat.stored(row, Step.SHARE, request, State.SHARED)
+        request = seat.digest(CeremonyStep.SHARE, await self._named(row, keys, CEREMONY_KEY_TYPE))
+        stored = seat.stored(row, CeremonyStep.SHARE, request, CeremonyState.SHARED)
         if stored is not None:
             return _decode_shared(stored)
-        plan = seat.plan(row, State.SHARED)
+        plan = seat.plan(row, CeremonyState.SHARED)
         parts, answer, absent = await seat.work(self._draw, plan, keys)
         if absent and plan.ordered_by is OrderedBy.POLICY:
             # A rotation retires the stock of confirmed slots. Without these custodians, there would be no new one.
             require_no_slots(seat.keystore, plan, absent)
         with seat.keystore.transaction():
             seat.keystore.insert_parts(row, parts)
-            seat.keystore.move_ceremony(row.ceremony_id, State.SHARED, seat.now())
-            seat.keystore.save_answer(row.ceremony_id, Step.SHARE, request, _encode_shared(answer))
+            seat.keystore.move_ceremony(row.ceremony_id, CeremonyState.SHARED, seat.now())
+            seat.keystore.save_answer(row.ceremony_id, CeremonyStep.SHARE, request, _encode_shared(answer))
         return answer
 
     def _open_keys(self, envelopes: list[bytes]) -> dict[str, CeremonyKey]:
@@ -134,7 +134,7 @@ class Making:
             keys[key.custodian] = key
         return keys
 
-    def _draw(self, plan: CeremonyPlan, envelopes: list[bytes]) -> tuple[dict[int, bytes], Shared, list[str]]:
+    def _draw(self, plan: CeremonyPlan, envelopes: list[bytes]) -> tuple[dict[int, bytes], ShareStepAnswer, list[str]]:
         """This custodian's parts, its answer, and the absent custodians."""
         seat, keys = self._seat, self._open_keys(envelopes)
         check_keys(plan, keys)
@@ -146,7 +146,7 @@ class Making:
         parts = make.new_parts(plan.quorum, seat.me, os.urandom)
         sealed = seal_parts(plan, seat.me, parts, keys)
         header = self._say(make.PARTS_TYPE, parts_header(plan, seat.me, keys, sealed))
-        return parts, Shared(header, sealed), list(absent)
+        return parts, ShareStepAnswer(header, sealed), list(absent)
 
     # -- deliver, confirm, activate --------------------------------------------------------------------------------
 
@@ -161,14 +161,14 @@ class Making:
         named = await self._named(row, headers, make.PARTS_TYPE)
         # A false name could be too long for a label. It is refused below.
         delivered = [transcript(each.sender[:256], each.to.encode(), each.sealed) for each in parts]
-        request = seat.digest(Step.DELIVER, [*named, *delivered])
-        stored = seat.stored(row, Step.DELIVER, request, State.DELIVERED)
+        request = seat.digest(CeremonyStep.DELIVER, [*named, *delivered])
+        stored = seat.stored(row, CeremonyStep.DELIVER, request, CeremonyState.DELIVERED)
         if stored is not None:
             return stored
-        plan = seat.plan(row, State.DELIVERED)
-        shared = seat.keystore.answer(ceremony_id, Step.SHARE)
+        plan = seat.plan(row, CeremonyState.DELIVERED)
+        shared = seat.keystore.answer(ceremony_id, CeremonyStep.SHARE)
         if shared is None:
-            raise wrong_state(row, State.DELIVERED)
+            raise wrong_state(row, CeremonyState.DELIVERED)
         said = _stored_header(shared[1])
         before = await self._before(plan)
         falsify = seat.canary.falsifier(plan.key_id, plan.policy)
@@ -176,8 +176,8 @@ class Making:
         seeds, answer = await seat.work(self._derive, plan, said, headers, parts, own, recipient, before, falsify)
         with seat.keystore.transaction():
             seat.keystore.replace_parts_by_seeds(row, seeds)
-            seat.keystore.move_ceremony(ceremony_id, State.DELIVERED, seat.now())
-            seat.keystore.save_answer(ceremony_id, Step.DELIVER, request, answer)
+            seat.keystore.move_ceremony(ceremony_id, CeremonyState.DELIVERED, seat.now())
+            seat.keystore.save_answer(ceremony_id, CeremonyStep.DELIVER, request, answer)
         return answer
 
     def _derive(
@@ -206,7 +206,7 @@ class Making:
 
     async def _before(self, plan: CeremonyPlan) -> Mapping[int, Seed] | None:
         """This custodian's seeds of the epoch that is rotated, which is the key's newest; None for *generate*."""
-        if plan.kind is not Kind.ROTATE:
+        if plan.kind is not CeremonyKind.ROTATE:
             return None
         row = self._seat.keystore.newest_epoch(plan.key_id)
         if row is None or row.state != ACTIVE:
@@ -222,16 +222,16 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        request = seat.digest(Step.CONFIRM, await self._named(row, commitments, make.COMMITMENTS_TYPE))
-        stored = seat.stored(row, Step.CONFIRM, request, State.CONFIRMED)
+        request = seat.digest(CeremonyStep.CONFIRM, await self._named(row, commitments, make.COMMITMENTS_TYPE))
+        stored = seat.stored(row, CeremonyStep.CONFIRM, request, CeremonyState.CONFIRMED)
         if stored is not None:
             return stored
-        plan = seat.plan(row, State.CONFIRMED)
+        plan = seat.plan(row, CeremonyState.CONFIRMED)
         answer = await seat.work(self._agree, plan, commitments, await seat.seeds(row))
         with seat.keystore.transaction():
             seat.keystore.sign_epoch(row.key_id, row.epoch, ceremony_id)
-            seat.keystore.move_ceremony(ceremony_id, State.CONFIRMED, seat.now())
-            seat.keystore.save_answer(ceremony_id, Step.CONFIRM, request, answer)
+            seat.keystore.move_ceremony(ceremony_id, CeremonyState.CONFIRMED, seat.now())
+            seat.keystore.save_answer(ceremony_id, CeremonyStep.CONFIRM, request, answer)
         return answer
 
     def _agree(self, plan: CeremonyPlan, commitments: list[bytes], seeds: Mapping[int, Seed]) -> bytes:
@@ -264,16 +264,16 @@ class Making:
         """
         seat, store = self._seat, self._seat.keystore
         row = seat.row(ceremony_id)
-        held = store.epoch(row.key_id, row.epoch) if row.state is State.ACTIVE else None
+        held = store.epoch(row.key_id, row.epoch) if row.state is CeremonyState.ACTIVE else None
         if held is not None and held.certificate == certificate:  # the ledger has brought it first
             return
-        confirmed = store.answer(ceremony_id, Step.CONFIRM)
+        confirmed = store.answer(ceremony_id, CeremonyStep.CONFIRM)
         # A coordinator could activate an epoch whose seeds this custodian never confirmed.
         if confirmed is None:
-            raise wrong_state(row, State.ACTIVE)
+            raise wrong_state(row, CeremonyState.ACTIVE)
         # A cancelled ceremony keeps its seeds only if it was confirmed.
-        if row.state is State.CANCELLED and row.cancelled_from is not State.CONFIRMED:
-            raise wrong_state(row, State.ACTIVE)
+        if row.state is CeremonyState.CANCELLED and row.cancelled_from is not CeremonyState.CONFIRMED:
+            raise wrong_state(row, CeremonyState.ACTIVE)
         found = await seat.certificates.open(certificate, seat.work)
         signed = await seat.read(_signed, confirmed[1])
         # A coordinator could store this ceremony's seeds under another epoch's certificate.
@@ -285,17 +285,17 @@ class Making:
                 actual=found.digest,
             )
         row = seat.row(ceremony_id)  # the ledger may have activated the epoch meanwhile
-        if row.state is State.ACTIVE:
+        if row.state is CeremonyState.ACTIVE:
             if store.epoch(row.key_id, row.epoch) is None:
                 raise self._lost(row)
             return
         # Redundant: the checks above leave only states that may become active. It keeps the table in charge.
-        check_move(row, State.ACTIVE)
+        check_move(row, CeremonyState.ACTIVE)
         # Otherwise a coordinator could give some custodians an epoch that the others never see.
-        seat.require_decided(found)
+        seat.require_committed(found)
         await self._enter(found, compact(certificate, make.MAX_CERTIFICATE), row, durable)
 
-    def _lost(self, row: CeremonyRow) -> StateError:
+    def _lost(self, row: CeremonyRecordRow) -> StateError:
         return StateError(
             Reason.KEY_STATE,
             f"this custodian lost epoch {row.epoch} of key {row.key_id}",
@@ -305,7 +305,7 @@ class Making:
             details={"stale": self._seat.me},
         )
 
-    async def _enter(self, found: EpochCertificate, envelope: bytes, row: CeremonyRow, durable: bool) -> None:
+    async def _enter(self, found: EpochCertificate, envelope: bytes, row: CeremonyRecordRow, durable: bool) -> None:
         """Store the epoch as active, and retire older epochs, in one transaction. If a newer epoch is already active
         because this certificate came late, the epoch is stored as retired."""
         seat, store, now = self._seat, self._seat.keystore, self._seat.now()
@@ -321,7 +321,7 @@ class Making:
         newest = max(row.epoch, seat.newest_number(row.key_id))
         # Abandoned seeds are destroyed in a token at once, so their rows must not come back.
         with store.transaction(durable=durable or store.token_seeds is not None):
-            store.move_ceremony(row.ceremony_id, State.ACTIVE, now)
+            store.move_ceremony(row.ceremony_id, CeremonyState.ACTIVE, now)
             store.insert_epoch(epoch, now)
             store.retire_epochs(row.key_id, newest, now)
             # The coordinator could delay a decision, so that the seeds of another valid epoch look abandoned.
@@ -336,10 +336,10 @@ class Making:
     def _open(self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
         return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)
 
-    def _say(self, payload_type: str, statement: Statement) -> bytes:
+    def _say(self, payload_type: str, statement: CeremonyStatement) -> bytes:
         return self._seat.sign(payload_type, statement.to_payload())
 
-    async def _named(self, row: CeremonyRow, envelopes: list[bytes], payload_type: str) -> list[bytes]:
+    async def _named(self, row: CeremonyRecordRow, envelopes: list[bytes], payload_type: str) -> list[bytes]:
         """The envelopes as they count for a request's digest.
 
         For bound seeds, a custodian of release 0.3 can repeat a statement with new signatures.
@@ -402,7 +402,7 @@ def _signed(envelope: bytes) -> bytes:
     return peek_payload(envelope, make.CERTIFICATE_TYPE, "this custodian's epoch certificate", make.MAX_CERTIFICATE)
 
 
-def _encode_shared(shared: Shared) -> bytes:
+def _encode_shared(shared: ShareStepAnswer) -> bytes:
     parts = [
         {"from": part.sender, "to": part.to, "sealed": base64.b64encode(part.sealed).decode()} for part in shared.parts
     ]
@@ -417,7 +417,7 @@ def _stored_header(answer: bytes) -> bytes:
     return _stored_fields(answer).base64("header", max_bytes=_MAX_SHARED)
 
 
-def _decode_shared(answer: bytes) -> Shared:
+def _decode_shared(answer: bytes) -> ShareStepAnswer:
     fields = _stored_fields(answer)
     header = fields.base64("header", max_bytes=_MAX_SHARED)
     parts = []
@@ -425,4 +425,4 @@ def _decode_shared(answer: bytes) -> Shared:
         entry = Fields(item, "stored part")
         sealed = entry.base64("sealed", max_bytes=_MAX_SHARED)
         parts.append(SealedPart(entry.text("from"), entry.text("to"), sealed))
-    return Shared(header, tuple(parts))
+    return ShareStepAnswer(header, tuple(parts))

@@ -6,12 +6,12 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.times import duration, moment
 from keyquorum_custodian.backup.records import still_contained
-from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.decide.ceremonies.approval import follows_roster
 from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.decide.replacements import gets_seeds, renewals_for, renews_keys
@@ -25,10 +25,10 @@ def asked_by(signers: tuple[str, ...]) -> str:
     return f"operators {', '.join(signers)}" if signers else "the key's own policy"
 
 
-def as_of_now(seat: CeremonySeat, request: ApprovalRow) -> ApprovalRow:
+def as_of_now(seat: CeremonyContext, request: ApprovalRow) -> ApprovalRow:
     """The request, with what an erasure would destroy now. Other requests stay as they are."""
     row = seat.keystore.ceremony(request.request_id)
-    if row is None or row.kind is not Kind.DESTROY:
+    if row is None or row.kind is not CeremonyKind.DESTROY:
         return request
     plan = CeremonyPlan.parse(row.plan)
     if (plan.digest, plan.roster_digest) != (request.subject, seat.roster_digest):
@@ -42,19 +42,19 @@ def as_of_now(seat: CeremonySeat, request: ApprovalRow) -> ApprovalRow:
     return replace(request, difference=tuple(lines))
 
 
-def difference(seat: CeremonySeat, plan: CeremonyPlan, newcomers: Collection[str] = ()) -> list[str]:
+def difference(seat: CeremonyContext, plan: CeremonyPlan, newcomers: Collection[str] = ()) -> list[str]:
     """The changes, one per line: ``-`` marks what is there now, ``+`` what would replace it, ``!`` a warning."""
     key = f"key {plan.key_id}"
     lines = [f"{plan.kind}: {key} epoch {plan.epoch}, ordered {moment(plan.created_at)}"]
     lines.append(f"roster: version {seat.roster.version}, {plan.roster_digest}")
-    if plan.kind is Kind.DESTROY:
+    if plan.kind is CeremonyKind.DESTROY:
         return lines + _destroyed(seat, plan)
-    if plan.kind is Kind.REPLACE:
+    if plan.kind is CeremonyKind.REPLACE:
         return lines + _replaced(seat, plan)
     if plan.target in newcomers:
         lines.append(f"+ {_who(seat.roster.custodian(plan.target))}")
         return [*lines, "! it has new keys, and gets seeds of this key from your custodian for the first time"]
-    if plan.kind is Kind.REPAIR:
+    if plan.kind is CeremonyKind.REPAIR:
         return [*lines, f"custodian {plan.target} gets its seeds of this epoch back from the other custodians"]
     # The coordinator could leave this custodian out of a rotation, so that the return to a weaker policy is not shown.
     followed = seat.predecessor(plan)
@@ -80,7 +80,9 @@ def difference(seat: CeremonySeat, plan: CeremonyPlan, newcomers: Collection[str
     return [*lines, renews_keys(seat.roster)] if follows_roster(seat, plan) else lines
 
 
-def _new_holders(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, newcomers: Collection[str]) -> list[str]:
+def _new_holders(
+    seat: CeremonyContext, plan: CeremonyPlan, before: CeremonyPlan, newcomers: Collection[str]
+) -> list[str]:
     """The fingerprints that the admin must compare: all of them, if this custodian lacks the earlier roster."""
     is_known = seat.keystore.roster_payload(before.roster_digest) is not None
     earlier = seat.certificates.roster(before.roster_digest).custodians if is_known else ()
@@ -90,7 +92,7 @@ def _new_holders(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, n
     return [f"+ {_who(each)}" for each in present if each.id in newcomers or (each.id, each.identity) not in held]
 
 
-def _destroyed(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
+def _destroyed(seat: CeremonyContext, plan: CeremonyPlan) -> list[str]:
     row = seat.keystore.epoch(plan.key_id, plan.epoch)
     count = len(plan.quorum.indices_of(seat.me)) if row is not None and seat.me in plan.quorum.ids else 0
     state = row.state if row is not None else "not held here"
@@ -106,7 +108,7 @@ def _destroyed(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
     ]
 
 
-def _replaced(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
+def _replaced(seat: CeremonyContext, plan: CeremonyPlan) -> list[str]:
     row = seat.keystore.epoch(plan.key_id, plan.epoch)
     lines = []
     if row is not None:

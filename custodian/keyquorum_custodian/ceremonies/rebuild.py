@@ -28,27 +28,27 @@ from keyquorum_core.ceremony.rebuild import (
     open_gift,
     seal_gift,
 )
-from keyquorum_core.ceremony.states import MAKING, State, Step
+from keyquorum_core.ceremony.states import MAKING, CeremonyState, CeremonyStep
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.decide.ceremonies.rebuilding import require_vouched
-from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, CeremonyRow, EpochRow
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, CeremonyRecordRow, EpochRow
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import Accusation, plain
 
 
-class Rebuilding:
+class RebuildParticipant:
     """One custodian's steps in *repair* and *replace* ceremonies."""
 
-    def __init__(self, seat: CeremonySeat) -> None:
+    def __init__(self, seat: CeremonyContext) -> None:
         self._seat = seat
 
     # -- propose ---------------------------------------------------------------------------------------------------
 
-    async def propose(self, row: CeremonyRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
+    async def propose(self, row: CeremonyRecordRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan. The target generates a key for this ceremony, and returns its signed request; co-holders
         return nothing. ``fresh``: the row is not stored yet."""
         seat = self._seat
@@ -62,7 +62,7 @@ class Rebuilding:
             seat.store_proposal(row, answer, fresh=fresh)
         return answer
 
-    async def repeat(self, row: CeremonyRow, plan: CeremonyPlan) -> bytes:
+    async def repeat(self, row: CeremonyRecordRow, plan: CeremonyPlan) -> bytes:
         """The answer to a repeated *propose*: the target signs its request for the same key again, with the current
         time."""
         if plan.target != self._seat.me:
@@ -88,10 +88,10 @@ class Rebuilding:
         plan = seat.in_force(row)
         to = await seat.work(self._open_request, plan, request)
         wanted = hashlib.sha256(to).digest()
-        stored = seat.stored(row, Step.GIVE, wanted, State.GIVEN)
+        stored = seat.stored(row, CeremonyStep.GIVE, wanted, CeremonyState.GIVEN)
         if stored is not None:
             return _decode_gift(stored)
-        plan = seat.plan(row, State.GIVEN)
+        plan = seat.plan(row, CeremonyState.GIVEN)
         epoch = seat.keystore.epoch(plan.key_id, plan.epoch)
         if epoch is None or epoch.state == DESTROYED:
             raise StateError(
@@ -103,8 +103,8 @@ class Rebuilding:
         # The epoch could have been destroyed while its seeds were sealed.
         seat.require_not_erased(plan.key_id, plan.epoch)
         with seat.keystore.transaction():
-            seat.keystore.move_ceremony(ceremony_id, State.GIVEN, seat.now())
-            seat.keystore.save_answer(ceremony_id, Step.GIVE, wanted, _encode_gift(statement, sealed))
+            seat.keystore.move_ceremony(ceremony_id, CeremonyState.GIVEN, seat.now())
+            seat.keystore.save_answer(ceremony_id, CeremonyStep.GIVE, wanted, _encode_gift(statement, sealed))
         return statement, sealed
 
     def _open_request(self, plan: CeremonyPlan, envelope: bytes) -> bytes:
@@ -128,10 +128,10 @@ class Rebuilding:
         """
         seat, store = self._seat, self._seat.keystore
         row = seat.row(ceremony_id)
-        done = store.answer(ceremony_id, Step.RESTORE)
+        done = store.answer(ceremony_id, CeremonyStep.RESTORE)
         if done is not None:  # the rebuild is complete, so other gifts change nothing
             return done[1]
-        plan = seat.plan(row, State.RESTORED)
+        plan = seat.plan(row, CeremonyState.RESTORED)
         found = await seat.certificates.open(certificate, seat.work)
         # A coordinator could plant another epoch than the one that was checked.
         if found.digest != plan.certificate:
@@ -160,7 +160,7 @@ class Rebuilding:
         require_vouched(seat, row, found, given)
         receipt = RebuildReceipt(plan.digest, seat.me, found.digest, len(rebuilt.seeds), rebuilt.wrong)
         answer = await seat.work(seat.sign, REBUILD_RECEIPT_TYPE, receipt.to_payload())
-        request = seat.digest(Step.RESTORE, [*(transcript(n, *both) for n, both in statements.items())])
+        request = seat.digest(CeremonyStep.RESTORE, [*(transcript(n, *both) for n, both in statements.items())])
         await self._enter(row, found, certificate, rebuilt.seeds, accusations, request, answer)
         return answer
 
@@ -177,7 +177,7 @@ class Rebuilding:
 
     async def _enter(
         self,
-        row: CeremonyRow,
+        row: CeremonyRecordRow,
         found: EpochCertificate,
         envelope: bytes,
         seeds: Mapping[int, bytes],
@@ -202,8 +202,10 @@ class Rebuilding:
             # Remove seeds that an unfinished ceremony for this epoch left. Only the certified ones count.
             for other in unfinished:
                 store.drop_secrets(other.ceremony_id)
-                if other.kind in MAKING and other.state not in (State.ACTIVE, State.CANCELLED):
-                    store.move_ceremony(other.ceremony_id, State.CANCELLED, now, f"rebuilt by {row.ceremony_id}")
+                if other.kind in MAKING and other.state not in (CeremonyState.ACTIVE, CeremonyState.CANCELLED):
+                    store.move_ceremony(
+                        other.ceremony_id, CeremonyState.CANCELLED, now, f"rebuilt by {row.ceremony_id}"
+                    )
             store.insert_seeds(plan.ceremony_id, plan.key_id, plan.epoch, seeds)
             store.insert_epoch(epoch, now)
             store.take_epoch(plan.key_id, plan.epoch, plan.ceremony_id)
@@ -211,8 +213,8 @@ class Rebuilding:
             store.drop_ceremony_key(row.ceremony_id)
             for accusation in accusations:
                 store.save_accusation(accusation, now)
-            store.move_ceremony(row.ceremony_id, State.RESTORED, now)
-            store.save_answer(row.ceremony_id, Step.RESTORE, request, answer)
+            store.move_ceremony(row.ceremony_id, CeremonyState.RESTORED, now)
+            store.save_answer(row.ceremony_id, CeremonyStep.RESTORE, request, answer)
         seat.epochs.add(held, now)
         seat.epochs.retire_before(plan.key_id, newest, now)
 

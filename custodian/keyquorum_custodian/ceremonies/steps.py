@@ -17,24 +17,24 @@ from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedPlan
-from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, REBUILDING, Kind, State, Step
+from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, REBUILDING, CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
-from keyquorum_custodian.ceremonies.context import CeremonySeat, another_request, check_move, wrong_state
-from keyquorum_custodian.ceremonies.destroy import Destroying
-from keyquorum_custodian.ceremonies.make import Making, Shared
+from keyquorum_custodian.ceremonies.context import CeremonyContext, another_request, check_move, wrong_state
+from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
+from keyquorum_custodian.ceremonies.make import MakeParticipant, ShareStepAnswer
 from keyquorum_custodian.ceremonies.preview import as_of_now, asked_by, difference
-from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.config import AUTOMATIC
 from keyquorum_custodian.decide.ceremonies.approval import follows_roster, needed_approval
 from keyquorum_custodian.decide.ceremonies.newcomers import newcomers
 from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
-from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.decide.ceremonies.steps import check_plan_now, check_standing, permit_step
-from keyquorum_custodian.decide.records import CeremonyRow
+from keyquorum_custodian.decide.records import CeremonyRecordRow
 from keyquorum_custodian.decide.release.policy import Policies
 from keyquorum_custodian.offload import at_once, on_the_spot
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -68,13 +68,13 @@ class Steps:
     operator. A repeated request gets the stored answer, as long as the roster is the same.
     """
 
-    def __init__(self, seat: CeremonySeat, approvals: Approvals, own_policy: OwnPolicy) -> None:
+    def __init__(self, seat: CeremonyContext, approvals: AdminApprovals, own_policy: OwnPolicy) -> None:
         self._seat = seat
         self._keystore = seat.keystore
         self._approvals = approvals
         self._own_policy = own_policy
-        self._rebuilding = Rebuilding(seat)
-        self._destroying = Destroying(seat)
+        self._rebuilding = RebuildParticipant(seat)
+        self._destroying = DestroyParticipant(seat)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     def _turn(self, key_id: str) -> asyncio.Lock:
@@ -83,20 +83,20 @@ class Steps:
             lock = self._turns[key_id] = asyncio.Lock()
         return lock
 
-    def _rechecking(self, plan: CeremonyPlan, signers: Sequence[str]) -> CeremonySeat:
+    def _rechecking(self, plan: CeremonyPlan, signers: Sequence[str]) -> CeremonyContext:
         """The seat for a step of a checked and approved plan. Its ``work`` raises if the plan was stopped meanwhile."""
         seat = self._seat
         changes = seat.changes
         permit = permit_step(seat, plan)
 
         async def work(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-            before = changes.history, changes.decided_size
+            before = changes.history, changes.committed_size
             result = await seat.work(function, *args, **kwargs)
             # The view could have become too old. This comes first, because it can accept a new log.
             permit_step(seat, plan)  # check
             # The coordinator could keep the thread busy until the target's keys are replaced, or the plan is cancelled.
             check_standing(seat, plan, known=True)
-            if (changes.history, changes.decided_size) != before:
+            if (changes.history, changes.committed_size) != before:
                 # A certificate does not name the policy, so it would count under a stricter one.
                 self._own_policy.check(plan, signers)
             return result
@@ -143,11 +143,14 @@ class Steps:
             # A coordinator could use the approval of one plan for another plan with the same id.
             if row.plan != ordered.payload:
                 raise another_request(
-                    row, Step.PROPOSE, hashlib.sha256(row.plan).digest(), hashlib.sha256(ordered.payload).digest()
+                    row,
+                    CeremonyStep.PROPOSE,
+                    hashlib.sha256(row.plan).digest(),
+                    hashlib.sha256(ordered.payload).digest(),
                 )
-            if row.state is State.CANCELLED:
-                raise wrong_state(row, State.PROPOSED)
-            stored = self._keystore.answer(plan.ceremony_id, Step.PROPOSE)
+            if row.state is CeremonyState.CANCELLED:
+                raise wrong_state(row, CeremonyState.PROPOSED)
+            stored = self._keystore.answer(plan.ceremony_id, CeremonyStep.PROPOSE)
             if stored is not None:
                 return await self._proposed_before(row, stored[1])
         if rosters:
@@ -159,12 +162,12 @@ class Steps:
         # Seeds are stored under this id. A custodian that was absent, restored or replaced has no row with it.
         if fresh and self._is_used(plan):
             raise RefusedError(Reason.CEREMONY, "another ceremony has had this id", actual=plan.ceremony_id)
-        await self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
-        row, seat = _row(ordered, State.PROPOSED), self._rechecking(plan, ordered.signers)
+        await self._require_approval(plan, _row(ordered, CeremonyState.PENDING), fresh=fresh)
+        row, seat = _row(ordered, CeremonyState.PROPOSED), self._rechecking(plan, ordered.signers)
         if plan.kind in MAKING:
-            answer = await Making(seat).propose(row, plan, fresh=fresh)
+            answer = await MakeParticipant(seat).propose(row, plan, fresh=fresh)
         elif plan.kind in REBUILDING:
-            answer = await Rebuilding(seat).propose(row, plan, fresh=fresh)
+            answer = await RebuildParticipant(seat).propose(row, plan, fresh=fresh)
         else:
             answer = self._destroying.propose(row, plan, fresh=fresh)
         return Proposed(plan.ceremony_id, answer)
@@ -172,7 +175,7 @@ class Steps:
     def _cancel_dead_rival(self, plan: CeremonyPlan) -> None:
         """An open ceremony keeps its epoch number. A coordinator that has no record of it would never cancel it."""
         rival = self._keystore.live_ceremony(plan.key_id, plan.epoch)
-        if rival is None or rival.state in (State.CONFIRMED, State.ACTIVE):
+        if rival is None or rival.state in (CeremonyState.CONFIRMED, CeremonyState.ACTIVE):
             return
         seat, old = self._seat, CeremonyPlan.parse(rival.plan)
         has_ended = any(seat.endings(old.ceremony_id))
@@ -181,22 +184,22 @@ class Steps:
 
     def _is_used(self, plan: CeremonyPlan) -> bool:
         # A restored custodian can still be asked for the receipt of a complete erasure.
-        is_completed = plan.kind is not Kind.DESTROY and self._seat.is_completed(plan.ceremony_id)
+        is_completed = plan.kind is not CeremonyKind.DESTROY and self._seat.is_completed(plan.ceremony_id)
         return is_completed or self._keystore.has_made_epoch(plan.ceremony_id)
 
-    async def _proposed_before(self, row: CeremonyRow, stored: bytes) -> Proposed:
+    async def _proposed_before(self, row: CeremonyRecordRow, stored: bytes) -> Proposed:
         plan = self._seat.in_force(row)
         if plan.kind in MAKING:
-            making = Making(self._seat)
+            making = MakeParticipant(self._seat)
             return Proposed(row.ceremony_id, making.key_again(stored), making.went_by(row))
-        if plan.kind in REBUILDING and row.state is State.PROPOSED:
+        if plan.kind in REBUILDING and row.state is CeremonyState.PROPOSED:
             return Proposed(row.ceremony_id, await self._rebuilding.repeat(row, plan))
         return Proposed(row.ceremony_id, stored)
 
-    async def _require_approval(self, plan: CeremonyPlan, row: CeremonyRow, *, fresh: bool = False) -> None:
+    async def _require_approval(self, plan: CeremonyPlan, row: CeremonyRecordRow, *, fresh: bool = False) -> None:
         """Raise ``APPROVAL`` until this custodian's admin has approved the plan. The first call asks the operator.
         ``fresh``: the row is not stored yet."""
-        kind = await needed_approval(self._seat, self._approvals, plan, is_pending=row.state is State.PENDING)
+        kind = await needed_approval(self._seat, self._approvals, plan, is_pending=row.state is CeremonyState.PENDING)
         asked = self._keystore.approval(plan.ceremony_id)
         if not kind:
             if asked is not None and not asked.decision:
@@ -206,7 +209,7 @@ class Steps:
         if asked is None:
             new_keys = (
                 [plan.target]
-                if plan.kind is Kind.REPAIR and kind == Kind.REPLACE
+                if plan.kind is CeremonyKind.REPAIR and kind == CeremonyKind.REPLACE
                 else await newcomers(self._seat, plan, of_all_keys=follows_roster(self._seat, plan))
             )
             lines = difference(self._seat, plan, new_keys)
@@ -233,42 +236,42 @@ class Steps:
 
     # -- the other steps -------------------------------------------------------------------------------------------
 
-    async def share(self, ceremony_id: str, keys: list[bytes]) -> Shared:
-        """See :meth:`Making.share`."""
-        async with self._step(ceremony_id, MAKING, Step.SHARE) as seat:
-            return await Making(seat).share(ceremony_id, keys)
+    async def share(self, ceremony_id: str, keys: list[bytes]) -> ShareStepAnswer:
+        """See :meth:`MakeParticipant.share`."""
+        async with self._step(ceremony_id, MAKING, CeremonyStep.SHARE) as seat:
+            return await MakeParticipant(seat).share(ceremony_id, keys)
 
     async def deliver(self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart]) -> bytes:
-        """See :meth:`Making.deliver`."""
-        async with self._step(ceremony_id, MAKING, Step.DELIVER) as seat:
-            return await Making(seat).deliver(ceremony_id, headers, parts)
+        """See :meth:`MakeParticipant.deliver`."""
+        async with self._step(ceremony_id, MAKING, CeremonyStep.DELIVER) as seat:
+            return await MakeParticipant(seat).deliver(ceremony_id, headers, parts)
 
     async def confirm(self, ceremony_id: str, commitments: list[bytes]) -> bytes:
-        """See :meth:`Making.confirm`."""
-        async with self._step(ceremony_id, MAKING, Step.CONFIRM) as seat:
-            return await Making(seat).confirm(ceremony_id, commitments)
+        """See :meth:`MakeParticipant.confirm`."""
+        async with self._step(ceremony_id, MAKING, CeremonyStep.CONFIRM) as seat:
+            return await MakeParticipant(seat).confirm(ceremony_id, commitments)
 
     async def activate(self, ceremony_id: str, certificate: bytes) -> None:
-        """See :meth:`Making.activate`. There are no other checks: a complete certificate is final."""
+        """See :meth:`MakeParticipant.activate`. There are no other checks: a complete certificate is final."""
         async with self._step(ceremony_id, MAKING):
-            await Making(self._seat).activate(ceremony_id, certificate)
+            await MakeParticipant(self._seat).activate(ceremony_id, certificate)
             self.scrub()
 
     async def give(self, ceremony_id: str, request: bytes) -> tuple[bytes, bytes]:
-        """See :meth:`Rebuilding.give`."""
-        async with self._step(ceremony_id, REBUILDING, Step.GIVE) as seat:
-            return await Rebuilding(seat).give(ceremony_id, request)
+        """See :meth:`RebuildParticipant.give`."""
+        async with self._step(ceremony_id, REBUILDING, CeremonyStep.GIVE) as seat:
+            return await RebuildParticipant(seat).give(ceremony_id, request)
 
     async def restore(self, ceremony_id: str, certificate: bytes, gifts: Sequence[tuple[bytes, SealedPart]]) -> bytes:
-        """See :meth:`Rebuilding.restore`."""
-        async with self._step(ceremony_id, REBUILDING, Step.RESTORE, certificate) as seat:
-            receipt = await Rebuilding(seat).restore(ceremony_id, certificate, gifts)
+        """See :meth:`RebuildParticipant.restore`."""
+        async with self._step(ceremony_id, REBUILDING, CeremonyStep.RESTORE, certificate) as seat:
+            receipt = await RebuildParticipant(seat).restore(ceremony_id, certificate, gifts)
             self.scrub()
             return receipt
 
     async def erase(self, ceremony_id: str, consents: list[bytes]) -> bytes:
-        """See :meth:`Destroying.erase`."""
-        async with self._step(ceremony_id, {Kind.DESTROY}, Step.ERASE):
+        """See :meth:`DestroyParticipant.erase`."""
+        async with self._step(ceremony_id, {CeremonyKind.DESTROY}, CeremonyStep.ERASE):
             return self._destroying.erase(ceremony_id, consents)
 
     def scrub(self) -> None:
@@ -280,8 +283,12 @@ class Steps:
 
     @contextlib.asynccontextmanager
     async def _step(
-        self, ceremony_id: str, kinds: Collection[Kind], step: Step | None = None, certificate: bytes = b""
-    ) -> AsyncIterator[CeremonySeat]:
+        self,
+        ceremony_id: str,
+        kinds: Collection[CeremonyKind],
+        step: CeremonyStep | None = None,
+        certificate: bytes = b"",
+    ) -> AsyncIterator[CeremonyContext]:
         """Wait for the key's turn, and check that the ceremony may do this step now. A step with a stored answer is not
         checked again. Yields the step's seat.
 
@@ -294,7 +301,7 @@ class Steps:
                 Reason.STATE,
                 f"ceremony {row.ceremony_id} has no such step: its kind is {row.kind}",
                 expected=" or ".join(sorted(kinds)),
-                actual=str(step or Step.ACTIVATE),
+                actual=str(step or CeremonyStep.ACTIVATE),
             )
         async with self._turn(row.key_id):
             seat = self._seat
@@ -302,9 +309,9 @@ class Steps:
                 seat = await self._check_step(seat.row(ceremony_id), step, certificate)
             yield seat
 
-    async def _check_step(self, row: CeremonyRow, step: Step, certificate: bytes) -> CeremonySeat:
+    async def _check_step(self, row: CeremonyRecordRow, step: CeremonyStep, certificate: bytes) -> CeremonyContext:
         # The step itself refuses cancelled and pending ceremonies, and finishes an erased one.
-        left_to_step = row.state in (State.CANCELLED, State.PENDING, State.ERASED)
+        left_to_step = row.state in (CeremonyState.CANCELLED, CeremonyState.PENDING, CeremonyState.ERASED)
         if left_to_step or self._keystore.answer(row.ceremony_id, step) is not None:
             return self._seat
         plan = self._seat.in_force(row)
@@ -325,50 +332,50 @@ class Steps:
         async with self._turn(row.key_id):
             return self._cancel(self._seat.row(ceremony_id), cause)
 
-    def _cancel(self, row: CeremonyRow, cause: str) -> str:
-        if row.state is State.CANCELLED:
+    def _cancel(self, row: CeremonyRecordRow, cause: str) -> str:
+        if row.state is CeremonyState.CANCELLED:
             return str(row.cancelled_from or "unknown")
         # A coordinator could have the seeds of an active epoch deleted by cancelling its ceremony.
-        check_move(row, State.CANCELLED)
+        check_move(row, CeremonyState.CANCELLED)
         with self._keystore.transaction():
-            self._keystore.move_ceremony(row.ceremony_id, State.CANCELLED, self._seat.now(), cause[:500])
+            self._keystore.move_ceremony(row.ceremony_id, CeremonyState.CANCELLED, self._seat.now(), cause[:500])
             self._approvals.withdraw(row.ceremony_id, hashlib.sha256(row.plan).hexdigest())
-            if row.state is not State.CONFIRMED:
+            if row.state is not CeremonyState.CONFIRMED:
                 self._keystore.drop_secrets(row.ceremony_id)
         self.scrub()
         return str(row.state)
 
 
-class Ceremonies:
+class CeremonyParticipant:
     """One custodian's part in ceremonies; used from the keystore's thread.
 
     Its methods run the steps of :class:`Steps` synchronously. A server uses :meth:`steps` instead.
     """
 
-    def __init__(self, seat: CeremonySeat, policy: Policies, automatic: Collection[str] = AUTOMATIC) -> None:
+    def __init__(self, seat: CeremonyContext, policy: Policies, automatic: Collection[str] = AUTOMATIC) -> None:
         self._seat = seat
         self._own_policy = OwnPolicy(policy, seat)
         self._keystore = seat.keystore
-        self.approvals = Approvals(seat.keystore, automatic, seat.clock, partial(as_of_now, seat))
+        self.approvals = AdminApprovals(seat.keystore, automatic, seat.clock, partial(as_of_now, seat))
         self._steps = self.steps(on_the_spot)
 
-    def steps(self, work: Work) -> Steps:
+    def steps(self, work: Offload) -> Steps:
         """The steps as coroutines that pass slow computations to ``work``."""
         return Steps(replace(self._seat, work=work), self.approvals, self._own_policy)
 
     def resume(self) -> int:
         """At start-up: finish destructions that a crash interrupted. Returns their number."""
-        half = self._keystore.select("SELECT ceremony_id FROM ceremonies WHERE state = ?", State.ERASED)
+        half = self._keystore.select("SELECT ceremony_id FROM ceremonies WHERE state = ?", CeremonyState.ERASED)
         for (ceremony_id,) in half:
             row = self._keystore.ceremony(str(ceremony_id))
             if row is not None:
-                Destroying(self._seat).finish(row)
+                DestroyParticipant(self._seat).finish(row)
         return len(half)
 
     def propose(self, envelope: bytes, certificate: bytes = b"", rosters: Sequence[bytes] = ()) -> Proposed:
         return at_once(self._steps.propose(envelope, certificate, rosters))
 
-    def share(self, ceremony_id: str, keys: list[bytes]) -> Shared:
+    def share(self, ceremony_id: str, keys: list[bytes]) -> ShareStepAnswer:
         return at_once(self._steps.share(ceremony_id, keys))
 
     def deliver(self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart]) -> bytes:
@@ -405,8 +412,8 @@ class Ceremonies:
         return row.certificate
 
 
-def _row(ordered: OrderedPlan, state: State) -> CeremonyRow:
+def _row(ordered: OrderedPlan, state: CeremonyState) -> CeremonyRecordRow:
     plan = ordered.plan
-    return CeremonyRow(
+    return CeremonyRecordRow(
         plan.ceremony_id, plan.kind, plan.key_id, plan.epoch, state, None, ordered.payload, ordered.signers
     )

@@ -30,7 +30,7 @@ from keyquorum_custodian.cli.sealing import (
     Shares,
     TokenLabel,
     choose_wrapping,
-    say_void,
+    say_rejected,
 )
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
@@ -268,7 +268,7 @@ def restore(
                     suite=suite,
                 )
         except BaseException:
-            say_void(sealing)
+            say_rejected(sealing)
             raise
         kept = made.config.listen
         if address and kept and not listen and address.rpartition(":")[2] != kept.rpartition(":")[2]:

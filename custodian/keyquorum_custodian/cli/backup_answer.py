@@ -38,7 +38,7 @@ def answer(
     policy applies, and no ledger records it. So call the owner first, and have them read the request's digest to you.
     """
     from keyquorum_core.recovery.file import MAX_FILE
-    from keyquorum_core.recovery.request import Request
+    from keyquorum_core.recovery.request import RecoveryRequest
     from keyquorum_custodian.operator.backup_answers import draft_answer
     from keyquorum_custodian.operator.backup_files import load_recipient
     from keyquorum_runtime.disk.atomic import write_new
@@ -47,7 +47,7 @@ def answer(
 
     with refusals(as_json):
         harden()
-        asked = Request.open(read_bytes(request, "the request", MAX_FILE))
+        asked = RecoveryRequest.open(read_bytes(request, "the request", MAX_FILE))
         key = load_recipient(recipient_key, recipient_passphrase(recipient_passphrase_file))
         draft = draft_answer(file, key, asked)
         for line in _lines(draft, int(time.time())):

@@ -17,7 +17,7 @@ from keyquorum_custodian.cli.sealing import (
     Shares,
     TokenLabel,
     choose_wrapping,
-    say_void,
+    say_rejected,
 )
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
@@ -99,7 +99,7 @@ def init(
         try:
             card = initialise(config, wrapping, now=int(time.time()), address=address, suite=suite)
         except BaseException:
-            say_void(sealing)
+            say_rejected(sealing)
             raise
         fingerprint = card.custodian.identity.fingerprint
         out = {

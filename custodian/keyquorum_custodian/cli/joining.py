@@ -17,7 +17,7 @@ from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
 
 if TYPE_CHECKING:
-    from keyquorum_custodian.trust.delivery import Delivery
+    from keyquorum_custodian.trust.delivery import DocumentDelivery
 
 _ACCEPT = "automatic: use every document that enough operators signed. review: only after your `review`."
 
@@ -75,11 +75,11 @@ def join(
     from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, check_module, load_config
     from keyquorum_custodian.enrolment import CARD, initialise
     from keyquorum_custodian.keystore.locked import peek_scheme
-    from keyquorum_custodian.keystore.sealing.record import Scheme
+    from keyquorum_custodian.keystore.sealing.record import SealingScheme
     from keyquorum_custodian.server.launch import become
-    from keyquorum_custodian.trust.delivery import Delivery
+    from keyquorum_custodian.trust.delivery import DocumentDelivery
     from keyquorum_runtime.disk.files import read_bytes
-    from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_listeners, warn_of_words
+    from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_listeners, warn_of_phrase
     from keyquorum_runtime.joining.install import content_of
     from keyquorum_runtime.joining.member import check_same, listen_for, make_request, open_link
     from keyquorum_runtime.joining.moving import coordinator_address, look_for_move
@@ -125,15 +125,15 @@ def join(
         warn_of_listeners(
             directory / CONFIG_NAME, config, listen=listen, metrics_listen=metrics_listen, admin_listen=admin_listen
         )
-        if secret is None and not no_start and peek_scheme(config.keystore) is not Scheme.SLIP39:
+        if secret is None and not no_start and peek_scheme(config.keystore) is not SealingScheme.SLIP39:
             secret = passphrase_from(passphrase_file)
         make_request(directory, found, "custodian", custodian_id, {"card": card})
-        delivery = Delivery(config)
+        delivery = DocumentDelivery(config)
         joined = delivery.member.memory.get("joined")
         if update or not joined:
             delivery.choose(accept)
         if joined:
-            warn_of_words(delivery.member.memory, words)
+            warn_of_phrase(delivery.member.memory, words)
         else:
             introduce(delivery.member, words, content_of(config.path(config.roster)))
             wait_for_admission(delivery.member, lambda: _install(delivery))
@@ -149,7 +149,7 @@ def join(
             become(directory, secret, "info")
 
 
-def _install(delivery: Delivery) -> str:
+def _install(delivery: DocumentDelivery) -> str:
     from keyquorum_runtime.joining.install import lacking
 
     member = delivery.member
@@ -176,17 +176,17 @@ def review(
     The running custodian uses an accepted document within seconds.
     """
     from keyquorum_custodian.config import load_config
-    from keyquorum_custodian.trust.delivery import Delivery
+    from keyquorum_custodian.trust.delivery import DocumentDelivery
     from keyquorum_custodian.trust.review import DocumentReview
     from keyquorum_runtime.joining.memory import JoiningStore
 
     with refusals(as_json):
         config = load_config(directory)
-        delivery = Delivery(config) if JoiningStore(directory).begun else DocumentReview(config)
+        delivery = DocumentDelivery(config) if JoiningStore(directory).begun else DocumentReview(config)
         if accept:
             delivery.choose(accept)
         try:
-            if isinstance(delivery, Delivery):
+            if isinstance(delivery, DocumentDelivery):
                 delivery.member.look()
         except UnavailableError as error:
             echo(printable(f"WARNING: there may be newer documents: {error.message}"), err=True)

@@ -42,14 +42,14 @@ def serve(
         raise typer.BadParameter("must be debug, info, warning or error", param_hint="--log-level")
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.keystore.locked import peek_scheme
-    from keyquorum_custodian.keystore.sealing.record import Scheme
+    from keyquorum_custodian.keystore.sealing.record import SealingScheme
     from keyquorum_custodian.server.launch import become
     from keyquorum_runtime.system.process import harden
 
     with refusals():
         harden()
         with contextlib.suppress(KeyquorumError):  # opening the keystore later reports the fault
-            sealed = sealed or peek_scheme(load_config(directory).keystore) is Scheme.SLIP39
+            sealed = sealed or peek_scheme(load_config(directory).keystore) is SealingScheme.SLIP39
         become(directory, None if sealed else passphrase_from(passphrase_file), log_level)
 
 

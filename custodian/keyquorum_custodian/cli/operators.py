@@ -131,7 +131,7 @@ def _recovery(
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.keystore.store import open_keystore
     from keyquorum_custodian.legacy.protocol import protocol_of
-    from keyquorum_custodian.release.policy import KeptTime
+    from keyquorum_custodian.release.policy import RetainedTime
     from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
     from keyquorum_runtime.system.process import harden
 
@@ -147,7 +147,7 @@ def _recovery(
     config = load_config(directory)
     store = open_keystore(config, present_secret(config, passphrase_file, share_file))
     try:
-        yield _Stopped(OperatorRecovery(store, KeptTime(time.time, store), ask_admin))
+        yield _Stopped(OperatorRecovery(store, RetainedTime(time.time, store), ask_admin))
     finally:
         store.close()
 

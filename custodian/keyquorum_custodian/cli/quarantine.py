@@ -63,7 +63,7 @@ def quarantine_lift(
     with refusals(as_json):
         if offline:
             passphrase = passphrase_from(passphrase_file)
-            found = quarantine.lift_offline(directory, passphrase, number, why, int(time.time()))
+            found = quarantine.reinstate_offline(directory, passphrase, number, why, int(time.time()))
         else:
             found = asyncio.run(quarantine.lift(directory, number, why))
         shown = {"entries": [entry.as_dict() for entry in found]}

@@ -20,7 +20,7 @@ from keyquorum_runtime.terminal.wrapping import echo
 
 if TYPE_CHECKING:
     from keyquorum_custodian.keystore.sealing.schemes import Secret, Wrapping
-    from keyquorum_custodian.keystore.sealing.token import Token
+    from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 
 SCHEMES = ("passphrase", "slip39", "pkcs11", "pkcs11-seeds")
 
@@ -77,7 +77,7 @@ def choose_wrapping(
     token: str = "",
     module: str = "",
     pin_file: Path | None = None,
-    open_token: Token | None = None,
+    open_token: Pkcs11Token | None = None,
     environment: bool = True,
 ) -> Wrapping:
     """Prepare the scheme that the options name: give out new shares, or log in to the token.
@@ -85,9 +85,9 @@ def choose_wrapping(
     ``open_token`` is a token that this process is already logged in to. ``environment`` allows a passphrase from the
     environment. Raises typed errors, and ``typer.BadParameter`` for options that do not fit together.
     """
-    from keyquorum_custodian.keystore.sealing.record import Scheme
+    from keyquorum_custodian.keystore.sealing.record import SealingScheme
     from keyquorum_custodian.keystore.sealing.schemes import PassphraseWrapping, SharesWrapping, TokenWrapping
-    from keyquorum_custodian.keystore.sealing.token import Token
+    from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 
     if scheme not in SCHEMES:
         raise typer.BadParameter(f"must be one of {', '.join(SCHEMES)}", param_hint="scheme")
@@ -105,13 +105,13 @@ def choose_wrapping(
     if not token:
         raise typer.BadParameter("is required for pkcs11", param_hint="--token")
     if open_token is not None and open_token.label == token:
-        return TokenWrapping(open_token, Scheme(scheme))
+        return TokenWrapping(open_token, SealingScheme(scheme))
     pin = "".join(_lines(pin_file, "the PIN file")[:1]) if pin_file is not None else ""
     if not pin:
         pin = (os.environ.pop("KEYQUORUM_PASSPHRASE", "") if environment else "") or _ask(
             f"PIN of token {token}", next_step="Use --pin-file."
         )
-    return TokenWrapping(Token.open(module, pin, token), Scheme(scheme))
+    return TokenWrapping(Pkcs11Token.open(module, pin, token), SealingScheme(scheme))
 
 
 def _k_of_n(text: str) -> tuple[int, int]:
@@ -155,7 +155,7 @@ def _hand_out(words: Sequence[str], threshold: int, custodian: str, folder: Path
     show_shares(screen, words, threshold, custodian)
 
 
-def say_void(scheme: str) -> None:
+def say_rejected(scheme: str) -> None:
     """Tell the officers that their new shares are useless, because a later step failed."""
     if scheme == "slip39":
         echo("The command failed, so the new shares unlock nothing. Destroy them.", err=True)
@@ -305,7 +305,7 @@ def change_lock(
                 seal_again(store, wrapping)
             except BaseException:
                 if store.sealing_record() == old_record:
-                    say_void(to)
+                    say_rejected(to)
                 else:
                     echo("The change is stored. Only the new secret unlocks the keystore, so keep it.", err=True)
                 if wrapping.token is not None and wrapping.token is not store.token:
@@ -320,13 +320,13 @@ def change_lock(
 def present_secret(config: Any, passphrase_file: Path | None, share_files: Sequence[Path] | None) -> Secret:
     """Read the secret that opens a stopped custodian's keystore: its passphrase, PIN or enough officers' shares."""
     from keyquorum_custodian.keystore.locked import SealedKeystore
-    from keyquorum_custodian.keystore.sealing.record import Scheme, SealingRecord, ShareSet
+    from keyquorum_custodian.keystore.sealing.record import SealingRecord, SealingScheme, ShareSet
     from keyquorum_custodian.keystore.sealing.shares import HeldShares
 
     sealed = SealedKeystore.open(config.keystore)
     scheme, record = sealed.scheme, sealed.record
     sealed.close()
-    if scheme is not Scheme.SLIP39:
+    if scheme is not SealingScheme.SLIP39:
         return passphrase_from(passphrase_file)
     by = SealingRecord.parse(record).by
     if not isinstance(by, ShareSet):

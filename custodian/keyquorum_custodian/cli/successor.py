@@ -19,7 +19,7 @@ from keyquorum_custodian.enrolment import TLS_KEY
 from keyquorum_custodian.operator.client import fetch_approvals, fetch_status
 from keyquorum_custodian.tls_files import NEXT, has_next
 from keyquorum_custodian.transitions.continuation import NOT_READ, REFUSED
-from keyquorum_custodian.trust.delivery import Delivery
+from keyquorum_custodian.trust.delivery import DocumentDelivery
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.dialogue import say, wait_for
 from keyquorum_runtime.joining.install import content_of
@@ -45,7 +45,7 @@ def move_to(successor: Successor, directory: Path, review: Callable[[Path], None
     if is_running:
         wait_for(move.accept_ledger)
     else:
-        Delivery(config).install()
+        DocumentDelivery(config).install()
     successor.finish()
     say(f"Custodian {config.id} now works with the coordinator at {successor.address(request)}.")
     return is_running
@@ -73,7 +73,7 @@ class _Move:
     def __init__(self, directory: Path, review: Callable[[Path], None]) -> None:
         self._ask_for_review = review
         self._directory = directory
-        self._delivery = Delivery(load_config(directory))
+        self._delivery = DocumentDelivery(load_config(directory))
         self._asks = sys.stdin.isatty()
         self._reviewed: set[str] = set()
         self._seen_at: dict[str, float] = {}

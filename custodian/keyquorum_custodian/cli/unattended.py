@@ -13,10 +13,10 @@ from keyquorum_core.operators.enrolment import EnrolmentCard, make_card, open_ca
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, parse_config
 from keyquorum_custodian.enrolment import CARD
-from keyquorum_custodian.keystore.sealing.record import Scheme, TokenKey
+from keyquorum_custodian.keystore.sealing.record import SealingScheme, TokenKey
 from keyquorum_custodian.keystore.sealing.refused_pins import PinMark, RememberedPinError
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
@@ -35,7 +35,7 @@ def token_wrapping(config: CustodianConfig, scheme: str, label: str, pin: str) -
     mark = PinMark(folder, TokenKey(label, "", b""), pin)
     try:
         mark.require_untried()
-        return TokenWrapping(Token.open(config.pkcs11_module, pin, label), Scheme(scheme))
+        return TokenWrapping(Pkcs11Token.open(config.pkcs11_module, pin, label), SealingScheme(scheme))
     except RememberedPinError as error:
         next_step = f"Give the right PIN. If this one is right now, delete {folder / 'refused-pins'}."
         raise RefusedError(Reason.PASSPHRASE, error.message, next_step=next_step) from None

@@ -27,7 +27,7 @@ def appointment_in(views: Views) -> InForce | None:
     return next(iter(standing.values()))
 
 
-def decided_appointment(views: Views) -> InForce | None:
+def committed_appointment(views: Views) -> InForce | None:
     """As :func:`appointment_in`. Raises ``LEDGER_UNWITNESSED`` until it is decided: a stored bundle outlasts a fork."""
     appointed = appointment_in(views)
     decided = views.newest.decided(Topic(SIGNER.name))

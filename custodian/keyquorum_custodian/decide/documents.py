@@ -27,7 +27,7 @@ from keyquorum_core.times import between, moment
 T = TypeVar("T", covariant=True)
 
 
-class Source(Enum):
+class DocumentSource(Enum):
     """Who vouches for a document, beside its signers."""
 
     PIN = auto()
@@ -125,12 +125,12 @@ class Versions:
         return bool(self.digest) and self.pin.digest == self.digest
 
     @property
-    def decided_upcoming(self) -> Accepted[Any] | None:
+    def committed_upcoming(self) -> Accepted[Any] | None:
         return next((each for each in self.upcoming if each.digest == self.decided), None)
 
     @property
-    def decided_successor(self) -> Accepted[Any] | None:
-        decided = self.decided_upcoming
+    def committed_successor(self) -> Accepted[Any] | None:
+        decided = self.committed_upcoming
         return decided if decided is not None and decided.version > self.version else None
 
     def in_force(self, now: int) -> Accepted[Any] | None:
@@ -173,7 +173,7 @@ class Versions:
 
     def require_unended(self, now: int) -> None:
         """Raises :class:`RefusedError` (``EXPIRED``) if a decided later version waits, and has expired."""
-        decided = self.decided_successor if self.upcoming else None
+        decided = self.committed_successor if self.upcoming else None
         # The coordinator could go on with the custodians whose review is late, after all others have stopped.
         if decided is not None and now >= decided.expires_at:
             raise RefusedError(
@@ -239,14 +239,21 @@ class Versions:
     # -- a new version -------------------------------------------------------------------------------------------------
 
     def check_next(
-        self, bulletin: Bulletin, new: Accepted[object], source: Source, cluster_id: str, now: int, *, early: bool
+        self,
+        bulletin: Bulletin,
+        new: Accepted[object],
+        source: DocumentSource,
+        cluster_id: str,
+        now: int,
+        *,
+        early: bool,
     ) -> None:
         """For a verified version that is not lower than the accepted one. Raises :class:`RefusedError`."""
         if new.digest != self.digest:  # otherwise new operators have signed what this custodian had accepted
             self._check_origin(bulletin, source, cluster_id)
         # A decided change replaces its predecessor even if it has expired since.
-        is_decided = source is Source.LEDGER and not early
-        bulletin.check_time(min(now, bulletin.expires_at - 1) if is_decided else now)
+        is_committed = source is DocumentSource.LEDGER and not early
+        bulletin.check_time(min(now, bulletin.expires_at - 1) if is_committed else now)
         if self.last is not None and new.version != self.version:
             self._require_follows(self.last, new)
 
@@ -259,14 +266,14 @@ class Versions:
         self.fallen = None
         self.expect(self.expected, self.is_older)
 
-    def _check_origin(self, bulletin: Bulletin, source: Source, cluster_id: str) -> None:
+    def _check_origin(self, bulletin: Bulletin, source: DocumentSource, cluster_id: str) -> None:
         """A new version was signed for this cluster, by people who knew what it replaces."""
         # Programs of release 0.2 write no id. Only this custodian's admin can vouch that such a file is ours.
-        if source is Source.PIN and not bulletin.cluster_id:
+        if source is DocumentSource.PIN and not bulletin.cluster_id:
             return
         check_cluster_id(bulletin, cluster_id)
         # Revocations are urgent, and cannot drop an entry unseen. Without a predecessor, the signers saw everything.
-        if source is Source.LEDGER or self.kind is REVOCATIONS or not (bulletin.replaces and self.is_change):
+        if source is DocumentSource.LEDGER or self.kind is REVOCATIONS or not (bulletin.replaces and self.is_change):
             return
         # Its signers may have seen only the difference to an old version, and so undo a change that they never saw.
         newest = [each.digest for each in self.expected[:1]]

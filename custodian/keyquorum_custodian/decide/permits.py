@@ -16,10 +16,10 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.policy.engine import Decision
+from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.release.key_request import KeyRequest
-from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.decide.records import Held
+from keyquorum_core.release.protocol import ReleaseEntry
+from keyquorum_custodian.decide.records import EpochWithSeeds
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,14 +38,14 @@ class ReleasePermit:
     subject: bytes
     """The digest of ``signed``."""
     context: bytes
-    epoch: Held
+    epoch: EpochWithSeeds
     data: Data
     recipient: bytes
     appraisal: Appraisal | None
     """None if the recipient is the owner."""
-    leaf: Leaf
+    leaf: ReleaseEntry
     leaf_hash: bytes
-    decision: Decision
+    decision: CedarDecision
     is_counted: bool
     """Whether it counts for the owner's quota."""
     now: int
@@ -57,7 +57,7 @@ class ReleasePermit:
 class EndorsementPermit:
     """The public sealing keys of this epoch may be endorsed, for new data until the unix time ``not_after``."""
 
-    epoch: Held
+    epoch: EpochWithSeeds
     not_after: int
 
 

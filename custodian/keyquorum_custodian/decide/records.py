@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind, State
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState
 from keyquorum_core.changes.epochs import epoch_topic
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_custodian.decide.views import View
@@ -25,7 +25,7 @@ DESTROYED: Final = "destroyed"
 
 
 @dataclass(frozen=True, slots=True)
-class CeremonyRow:
+class CeremonyRecordRow:
     """The stored state of a ceremony.
 
     ``plan`` is the plan's payload. ``signers`` are the operators who signed it, empty if the key's policy ordered the
@@ -33,11 +33,11 @@ class CeremonyRow:
     """
 
     ceremony_id: str
-    kind: Kind
+    kind: CeremonyKind
     key_id: str
     epoch: int
-    state: State
-    cancelled_from: State | None
+    state: CeremonyState
+    cancelled_from: CeremonyState | None
     plan: bytes
     signers: tuple[str, ...]
     cause: str = ""
@@ -92,7 +92,7 @@ class Epoch(Protocol):
     def created_at(self) -> int: ...
 
 
-class Held(Epoch, Protocol):
+class EpochWithSeeds(Epoch, Protocol):
     """An epoch whose seeds this custodian has. ``indices`` name them. ``absent`` missed its ceremony."""
 
     suite: str
@@ -104,15 +104,15 @@ class Held(Epoch, Protocol):
 
 
 class HeldEpochs(Protocol):
-    def active(self, key_id: str, epoch: int) -> Held:
+    def active(self, key_id: str, epoch: int) -> EpochWithSeeds:
         """An epoch that is active or retired. Raises ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
 
-    def of(self, key_id: str) -> tuple[Held, ...]: ...
-    def all(self) -> Iterable[Held]: ...
+    def of(self, key_id: str) -> tuple[EpochWithSeeds, ...]: ...
+    def all(self) -> Iterable[EpochWithSeeds]: ...
     def count(self) -> int: ...
 
 
-class Restored(Protocol):
+class RestoreStatus(Protocol):
     """Whether this custodian came from a backup. It then acts only once the others have said what it has missed."""
 
     @property

@@ -37,7 +37,7 @@ T = TypeVar("T")
 _NO_DOCUMENTS: Final[Mapping[str, tuple[Versions, Accepted[Any] | None]]] = {}
 
 
-class Log(Protocol):
+class ChangeLog(Protocol):
     """The changes that this custodian has read. Sizes count leaves. ``tag`` is :attr:`Topic.tag`."""
 
     cluster_id: str
@@ -46,7 +46,7 @@ class Log(Protocol):
     """The newest roster in the ledger."""
     history: str
     """The running hash of all changes."""
-    decided_size: int
+    committed_size: int
     lost_before: int
     """After a restore with missing history: the unix time before which revocations may be lost. Otherwise 0."""
     lost_depth: int
@@ -74,16 +74,16 @@ class Log(Protocol):
         """The history and the ledger's time in the first ``size`` leaves."""
 
     def knows(self, history: str, size: int = ...) -> bool: ...
-    def later_decided_roster(self) -> Roster | None: ...
+    def later_committed_roster(self) -> Roster | None: ...
     def certificate_count(self) -> int: ...
     def log_began_at(self) -> int: ...
     def is_repeated(self, index: int) -> bool: ...
 
-    def logs(self) -> Sequence[tuple[Log, int]]:
+    def logs(self) -> Sequence[tuple[ChangeLog, int]]:
         """The logs that this custodian has followed, this one last."""
 
 
-class Documents(Protocol):
+class OperatorDocuments(Protocol):
     """The operators' documents, from the ledger and from this custodian's admin."""
 
     def versions_of(self, kind: BulletinKind[object]) -> Versions:
@@ -98,7 +98,7 @@ class View:
     """The first ``size`` leaves of the log. With ``lost`` n, the n-th entry from a lost log hides a topic's own,
     unless the first ``settled`` leaves have superseded it."""
 
-    log: Log
+    log: ChangeLog
     roster: Roster
     roster_ends: int
     """The roster's end as unix time. Dates count only once a roster is installed or decided."""
@@ -132,7 +132,7 @@ class View:
         """The topic's last entry that no fork can undo."""
         return self.log.at(topic.tag, self.log.stated_size)
 
-    def is_decided(self, entry: InForce) -> bool:
+    def is_committed(self, entry: InForce) -> bool:
         return 0 < entry.index < self.log.stated_size
 
     def document(self, kind: BulletinKind[T]) -> Accepted[T] | None:
@@ -176,7 +176,7 @@ class Views:
                 check(view)
             except RefusedError:
                 if right and view.size < MAX_INTEGER:
-                    raise undecided(right) from None
+                    raise pending_change(right) from None
                 raise
         return result
 
@@ -207,7 +207,7 @@ class Views:
         return self.newest.log.kept(topic.tag, self.newest.settled)
 
 
-def undecided(right: str) -> RefusedError:
+def pending_change(right: str) -> RefusedError:
     """Data that left in a fork of the ledger would not come back when the fork ends."""
     return RefusedError(
         Reason.LEDGER_UNWITNESSED,
@@ -219,7 +219,7 @@ def undecided(right: str) -> RefusedError:
 class Sources:
     """Builds the views from a custodian's two sources: the ledger, and what its admin has installed."""
 
-    def __init__(self, log: Log, documents: Documents, roster: Roster) -> None:
+    def __init__(self, log: ChangeLog, documents: OperatorDocuments, roster: Roster) -> None:
         self.log = log
         self.roster = roster
         self._documents = documents
@@ -254,16 +254,16 @@ class Sources:
         if newest is None or newest.version < self.roster.version or newest.digest == self.roster.digest:
             return Views((installed,))
         views = {newest.digest: replace(installed, roster=newest, roster_ends=MAX_INTEGER)}
-        if (decided := self.log.later_decided_roster()) is not None:
+        if (decided := self.log.later_committed_roster()) is not None:
             views[decided.digest] = replace(installed, roster=decided, roster_ends=decided.expires_at)
         return Views((installed, *views.values()))
 
     def _of_ledger(self) -> Views:
         log = self.log
-        state = log.history, log.decided_size, log.stated_size, log.lost_depth
+        state = log.history, log.committed_size, log.stated_size, log.lost_depth
         if self._built is None or self._built[0] != state:
             # A change that ends an entry of a lost log gives wider rights, so it must be decided.
-            settled = log.decided_size
+            settled = log.committed_size
             views = self._layers(MAX_INTEGER, settled=settled)
             if log.before(log.stated_size)[0] != log.history:
                 views += self._layers(log.stated_size, settled=settled)
@@ -282,7 +282,7 @@ def _combinations(kinds: Sequence[Versions]) -> list[dict[str, tuple[Versions, A
     chosen: list[tuple[Accepted[Any] | None, ...]] = [(None,) * len(kinds)]
     if any(each.upcoming for each in kinds):
         # An undecided list must not stand in for one that the decided policy needs, and that is missing or invalid.
-        decided = tuple(each.decided_upcoming for each in kinds)
+        decided = tuple(each.committed_upcoming for each in kinds)
         # A kind without an accepted version has only the waiting ones.
         options = ([*each.upcoming, None] if each.accepted or not each.upcoming else each.upcoming for each in kinds)
         distinct = {tuple(map(id, each)): each for each in (*chosen, *product(*options), decided)}

@@ -13,7 +13,7 @@ from keyquorum_custodian.canary import require_canary
 from keyquorum_custodian.drills.faults import Fault, faults_of
 from keyquorum_custodian.drills.simulated_worker import SimulatedWorker, oldest_firmware
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.v1 import firmware_drill_pb2 as firmware
 from keyquorum_runtime.rpc.errors import to_status
@@ -24,7 +24,7 @@ class DrillCalls:
     """Injects and lifts faults. It logs each one, so that an operator who investigates a fault can see that it belongs
     to a drill."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._node = node
         self._faults = faults_of(node)
         self._log = logger()

@@ -26,9 +26,9 @@ from keyquorum_custodian.backup.create import write_epoch
 from keyquorum_custodian.canary import require_canary
 from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 from keyquorum_custodian.keys.epochs import Falsify, HeldEpoch, hold
-from keyquorum_custodian.ledger.store import Alarm, ScratchLedgerStore
+from keyquorum_custodian.ledger.store import ScratchLedgerStore, StoredAlarm
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Witness
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_runtime.waiting import set_within
 
 MAX_SECONDS: Final = 600
@@ -71,7 +71,7 @@ class Fault:
 class CanaryFaults:
     """The faults of one custodian. Used from one thread."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._config = node.config
         self._me = node.config.id
         self._keystore = node.keystore
@@ -153,7 +153,7 @@ class CanaryFaults:
         self._end(fault)
         return fault
 
-    def show(self, drill_id: str, key_id: str, update: CheckpointUpdate) -> Alarm | None:
+    def show(self, drill_id: str, key_id: str, update: CheckpointUpdate) -> StoredAlarm | None:
         """Show this custodian a checkpoint of the drill's log, for *split-view*. Returns the first open alarm, or None.
 
         Raises ``STATE`` if this drill has no such fault in force. Also raises the errors of :meth:`Witness.update`,
@@ -284,7 +284,7 @@ class CanaryFaults:
         await set_within(fault.over, max(0.0, seconds))
 
 
-def faults_of(node: Node) -> CanaryFaults:
+def faults_of(node: CustodianNode) -> CanaryFaults:
     """The node's faults. The first call connects them to its gate and its ceremonies."""
     faults = node.canary.faults
     if not isinstance(faults, CanaryFaults):

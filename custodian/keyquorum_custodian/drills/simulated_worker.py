@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from keyquorum_core.attestation.appraisal import Appraisal, appraise
 from keyquorum_core.attestation.development import DEVELOPMENT_TCB
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.inventory import HardwareId, Inventory, Machine
+from keyquorum_core.attestation.inventory import HardwareId, Inventory, InventoryMachine
 from keyquorum_core.attestation.reference import ReferenceValues
 from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.attestation.sev_snp.reference import SnpImage, SnpReferenceValues
@@ -104,7 +104,7 @@ class SimulatedWorker:
             require_revocation=False,
             max_revocation_age=3600,
         )
-        machine = Machine("drill", "drill", "drill", "simulated", "drill")
+        machine = InventoryMachine("drill", "drill", "drill", "simulated", "drill")
         return appraise(
             document,
             replace(self.reference, sections={**self.reference.sections, "sev-snp": section}),

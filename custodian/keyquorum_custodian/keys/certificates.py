@@ -15,7 +15,7 @@ from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
-from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import at_once, on_the_spot
 
@@ -38,7 +38,7 @@ class Certificates:
         self.verified: set[bytes] = set()
         """SHA-256 digests of envelopes that this custodian has verified. A roster that it accepted stays accepted."""
 
-    async def open(self, envelope: bytes, work: Work = on_the_spot) -> EpochCertificate:
+    async def open(self, envelope: bytes, work: Offload = on_the_spot) -> EpochCertificate:
         """Verify a certificate, or take it from the cache.
 
         It must be signed by all custodians that it does not name as absent. Its committee and quorum rule must be those

@@ -13,29 +13,30 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import RefusedError, StateError
 from keyquorum_custodian.decide.records import require_not_erased
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
-from keyquorum_custodian.keys.verified import Facts
+from keyquorum_custodian.keys.epochs import EpochsInUse, HeldEpoch
+from keyquorum_custodian.keys.verified import EpochCertificateFacts
 from keyquorum_custodian.keystore.restore_state import RestoreState
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 
 _KEPT: Final = 256
 
 
-class DataEpochs:
+class DataEpochFinder:
     """Finds the epoch of a header for the custodian ``me``. Use it from one thread only."""
 
     def __init__(
-        self, me: str, epochs: Epochs, restore_state: RestoreState, changes: Changes, sources: Sources
+        self, me: str, epochs: EpochsInUse, restore_state: RestoreState, changes: LedgerChanges, sources: Sources
     ) -> None:
         self._me = me
         self._epochs = epochs
         self._restore_state = restore_state
         self._changes = changes
         self._sources = sources
-        self._certified: Cache[str, tuple[Facts, bool]] = Cache(_KEPT)
+        self._certified: Cache[str, tuple[EpochCertificateFacts, bool]] = Cache(_KEPT)
 
-    def in_use(self, header: DataSetHeader) -> HeldEpoch | Facts:
-        """The held epoch, or the facts of one that was made for other custodians. Raises as :meth:`Epochs.active`."""
+    def in_use(self, header: DataSetHeader) -> HeldEpoch | EpochCertificateFacts:
+        """The held epoch, or the facts of one that was made for other custodians. Raises as
+        :meth:`EpochsInUse.active`."""
         # A restored custodian could open data whose epoch the others have destroyed.
         self._restore_state.require_served(header.key_id, header.epoch)
         try:
@@ -47,7 +48,7 @@ class DataEpochs:
         self._sources.views().require(lambda view: require_not_erased(view, header.key_id, header.epoch))
         return facts
 
-    def _of_others(self, header: DataSetHeader) -> Facts | None:
+    def _of_others(self, header: DataSetHeader) -> EpochCertificateFacts | None:
         # A packed job has no other key than the one in its header.
         if header.description.layout == "job":
             return None
@@ -55,7 +56,10 @@ class DataEpochs:
             return None
         if (known := self._certified.get(found.digest)) is None:
             certificate = peek_certificate(found.content)
-            known = self._certified[found.digest] = Facts.of(certificate, ()), self._me in certificate.plan.quorum.ids
+            known = self._certified[found.digest] = (
+                EpochCertificateFacts.of(certificate, ()),
+                self._me in certificate.plan.quorum.ids,
+            )
         facts, is_member = known
         # A member that lacks its seeds must refuse. The coordinator would count on its parts, and spend a grant's run.
         return None if is_member else facts

@@ -27,7 +27,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, EpochRow
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.keys.verified import Facts, remember, remembered
+from keyquorum_custodian.keys.verified import EpochCertificateFacts, remember, remembered
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 
@@ -71,7 +71,10 @@ class HeldEpoch:
     )
 
     def __init__(
-        self, facts: Facts, seeds: Mapping[int, Seed] | Callable[[], Mapping[int, Seed]], retired_at: int | None = None
+        self,
+        facts: EpochCertificateFacts,
+        seeds: Mapping[int, Seed] | Callable[[], Mapping[int, Seed]],
+        retired_at: int | None = None,
     ) -> None:
         """``seeds`` can be a function that loads and checks them when they are first needed."""
         self.facts = facts
@@ -185,7 +188,7 @@ class HeldEpoch:
         self._kept.clear()
 
 
-class Epochs:
+class EpochsInUse:
     """All epochs in use by this custodian, by key and number."""
 
     def __init__(self, keystore: Keystore) -> None:
@@ -314,18 +317,18 @@ def hold(certificate: EpochCertificate, row: EpochRow, seeds: Mapping[int, Seed]
         check_seeds(certificate, me, seeds)
     except KeyquorumError as error:
         raise _named(error, row) from None
-    return HeldEpoch(Facts.of(certificate, seeds), seeds, row.retired_at)
+    return HeldEpoch(EpochCertificateFacts.of(certificate, seeds), seeds, row.retired_at)
 
 
 def open_epochs(
     keystore: Keystore, me: str, certificates: Certificates, withheld: Collection[tuple[str, int]], now: int
-) -> Epochs:
+) -> EpochsInUse:
     """The epochs that a custodian uses when it starts: all that are neither destroyed nor ``withheld``.
 
     The first :data:`_OPENED_AT_START` are opened now, so that a damaged keystore is noticed. Of the others, only those
     that were never verified. Raises the errors of :func:`load_epoch`.
     """
-    epochs, known = Epochs(keystore), remembered(keystore)
+    epochs, known = EpochsInUse(keystore), remembered(keystore)
     certificates.verified |= {digest for _, digest in known.values()}
     opened, new = 0, []
     query = "SELECT key_id, epoch, ceremony_id, retired_at FROM epochs WHERE state <> ? ORDER BY key_id, epoch"

@@ -22,10 +22,10 @@ from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.protocol import NO_LEASE, LeaseTerms, encode_share, share_info
 from keyquorum_core.release.slots import encode_columns
-from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.decide.permits import Data, EndorsementPermit, ReleasePermit, StepPermit
-from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
-from keyquorum_custodian.keys.data_epochs import DataEpochs
+from keyquorum_custodian.decide.records import CeremonyRecordRow, EpochRow
+from keyquorum_custodian.keys.data_epochs import DataEpochFinder
 from keyquorum_custodian.keys.epochs import CONTRIBUTION_LABEL, Falsify, HeldEpoch
 from keyquorum_custodian.keystore.store import Keystore
 
@@ -57,7 +57,7 @@ class TokenNeeded(Exception):  # noqa: N818 - not an error
 
 
 def sealed_share(
-    permit: ReleasePermit, me: str, data_epochs: DataEpochs, computed: Computed | None, falsify: Falsify | None
+    permit: ReleasePermit, me: str, data_epochs: DataEpochFinder, computed: Computed | None, falsify: Falsify | None
 ) -> bytes:
     """The share of the custodian ``me``, sealed to the permit's recipient. Only a drill sets ``falsify``.
 
@@ -83,7 +83,7 @@ async def public_keys(permit: EndorsementPermit) -> list[bytes]:
 
 
 async def for_step(
-    permit: StepPermit | None, keystore: Keystore, row: EpochRow | CeremonyRow, work: Work
+    permit: StepPermit | None, keystore: Keystore, row: EpochRow | CeremonyRecordRow, work: Offload
 ) -> dict[int, Seed]:
     """The seeds that a ceremony's step needs. Raises ``STATE`` without a permit for their key, and as :func:`load`."""
     if permit is None or permit.plan.key_id != row.key_id:
@@ -91,7 +91,7 @@ async def for_step(
     return await load(keystore, row, work)
 
 
-async def load(keystore: Keystore, row: EpochRow | CeremonyRow, work: Work) -> dict[int, Seed]:
+async def load(keystore: Keystore, row: EpochRow | CeremonyRecordRow, work: Offload) -> dict[int, Seed]:
     """The seeds of a new epoch, to hold them in memory. They are read in pieces, so that releases can run in between.
 
     Raises ``KEY_STATE`` if they are erased meanwhile."""
@@ -137,7 +137,7 @@ def _share(permit: ReleasePermit, epoch: HeldEpoch, computed: Computed | None, f
     return share
 
 
-def _parts(data: Data, data_epochs: DataEpochs, computed: Computed | None) -> bytes:
+def _parts(data: Data, data_epochs: DataEpochFinder, computed: Computed | None) -> bytes:
     """A custodian that has joined after an epoch was made has no parts of its data."""
     if not data.sets:
         return b""

@@ -1,8 +1,9 @@
 """Remembers the epochs that were verified, so that a start does not verify all certificates again.
 
-For each epoch, the keystore has the :class:`Facts` that are needed before its first use, and the digest of the verified
-certificate. The keystore's key encrypts them, so only this custodian can have written them. If they are missing or
-cannot be decrypted, for example after a restore or a change of the sealing scheme, the certificate is verified again.
+For each epoch, the keystore has the :class:`EpochCertificateFacts` that are needed before its first use, and the digest
+of the verified certificate. The keystore's key encrypts them, so only this custodian can have written them. If they are
+missing or cannot be decrypted, for example after a restore or a change of the sealing scheme, the certificate is
+verified again.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _TABLE: Final = "verified_epochs"
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class EpochCertificateFacts:
     """The facts from an epoch's verified certificate. ``indices`` are those of this custodian's seeds."""
 
     key_id: str
@@ -37,7 +38,7 @@ class Facts:
     absent: tuple[str, ...]
 
     @classmethod
-    def of(cls, certificate: EpochCertificate, indices: Iterable[int]) -> Facts:
+    def of(cls, certificate: EpochCertificate, indices: Iterable[int]) -> EpochCertificateFacts:
         plan = certificate.plan
         return cls(
             plan.key_id,
@@ -53,7 +54,7 @@ class Facts:
         )
 
 
-def remember(keystore: Keystore, verified: Iterable[tuple[Facts, bytes]]) -> None:
+def remember(keystore: Keystore, verified: Iterable[tuple[EpochCertificateFacts, bytes]]) -> None:
     """Store the facts of verified epochs, each with the SHA-256 digest of its certificate's envelope. Raises
     ``STORAGE``."""
     with keystore.transaction(durable=False):
@@ -67,7 +68,7 @@ def remember(keystore: Keystore, verified: Iterable[tuple[Facts, bytes]]) -> Non
             )
 
 
-def remembered(keystore: Keystore) -> Mapping[tuple[str, int], tuple[Facts, bytes]]:
+def remembered(keystore: Keystore) -> Mapping[tuple[str, int], tuple[EpochCertificateFacts, bytes]]:
     """The stored facts by key id and epoch, each with the SHA-256 digest of the certificate's envelope."""
     out = {}
     for key_id, epoch, value in keystore.select("SELECT key_id, epoch, facts FROM verified_epochs"):
@@ -75,7 +76,9 @@ def remembered(keystore: Keystore) -> Mapping[tuple[str, int], tuple[Facts, byte
             found = json.loads(keystore.unseal_row(value, _TABLE, str(key_id), str(epoch)))
             members = found["facts"]
             policy, indices = _policy(*members["policy"].items()), tuple(members["indices"])
-            facts = Facts(**(members | {"policy": policy, "indices": indices, "absent": tuple(members["absent"])}))
+            facts = EpochCertificateFacts(
+                **(members | {"policy": policy, "indices": indices, "absent": tuple(members["absent"])})
+            )
         except (KeyquorumError, KeyError, TypeError):  # by another key or another release
             continue
         out[facts.key_id, facts.epoch] = facts, bytes.fromhex(found["envelope"])

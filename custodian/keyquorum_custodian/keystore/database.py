@@ -30,7 +30,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 
 if TYPE_CHECKING:
     from keyquorum_core.crypto.hpke import RecipientKey
-    from keyquorum_custodian.keystore.sealing.token import Token
+    from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 
 RECORD: Final = "kek"
@@ -95,7 +95,7 @@ def _typed(path: Path, error: sqlite3.DatabaseError) -> KeyquorumError:
 
 
 @dataclass(eq=False, slots=True)
-class Group:
+class CommitGroup:
     """Changes that are committed or lost together. ``error`` is set if they were lost.
 
     Callers must not report any of the changes before :meth:`Vault.settle` has returned.
@@ -113,10 +113,10 @@ class Vault:
     _db: sqlite3.Connection
     _kek: AESGCM = field(repr=False)
     _synchronous: str = "FULL"
-    _group: Group | None = None
+    _group: CommitGroup | None = None
     on_lost: list[Callable[[], None]] = field(default_factory=list)
     """Functions to call after the changes of a group were lost."""
-    token: Token | None = field(default=None, repr=False)
+    token: Pkcs11Token | None = field(default=None, repr=False)
     """The PKCS#11 token that holds the keystore's own key, with an open login. None for other sealing schemes."""
     token_seeds: TokenSeeds | None = field(default=None, repr=False)
     """The seeds in the token, if the sealing scheme stores them there."""
@@ -150,7 +150,7 @@ class Vault:
                 raise
 
     @contextlib.contextmanager
-    def joined(self) -> Iterator[Group]:
+    def joined(self) -> Iterator[CommitGroup]:
         """Add the changes made inside to the open group, or begin a new group.
 
         After :meth:`settle`, the changes survive a crash of the process. An exception inside loses the whole group.
@@ -161,7 +161,7 @@ class Vault:
                 if group is None:
                     self._synchronise("NORMAL")
                     self._db.execute("BEGIN IMMEDIATE")
-                    group = self._group = Group()
+                    group = self._group = CommitGroup()
                 yield group
         except BaseException as error:
             self._lose(error)
@@ -266,7 +266,7 @@ class Vault:
         where = " AND ".join(f"{column} = ?" for column in key)
         self._db.execute(f"UPDATE {table} SET sealed = ? WHERE {where}", (again, *row[: len(key)]))  # noqa: S608
 
-    def take_key(self, kek: AESGCM, token: Token | None, seeds: TokenSeeds | None) -> Token | None:
+    def take_key(self, kek: AESGCM, token: Pkcs11Token | None, seeds: TokenSeeds | None) -> Pkcs11Token | None:
         """Use ``kek`` for all values from now on. Returns the token of the previous key, if it had one."""
         before, self._kek, self.token, self.token_seeds = self.token, kek, token, seeds
         return before

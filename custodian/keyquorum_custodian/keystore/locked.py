@@ -12,7 +12,7 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.database import RECORD, blob, connect, number, storage
 from keyquorum_custodian.keystore.sealing.attempts import Attempts
-from keyquorum_custodian.keystore.sealing.record import Scheme, scheme_of
+from keyquorum_custodian.keystore.sealing.record import SealingScheme, scheme_of
 
 ATTEMPTS: Final = "unseal-attempts"
 TOKEN_SEEDS: Final = "token-seeds"  # noqa: S105 - a name in the table
@@ -60,7 +60,7 @@ class SealedKeystore:
             raise
 
     @property
-    def scheme(self) -> Scheme:
+    def scheme(self) -> SealingScheme:
         """The scheme that unseals this keystore. Raises :class:`MalformedError` for an invalid sealing record."""
         return scheme_of(self.record)
 
@@ -110,7 +110,7 @@ class SealedKeystore:
             self._connection.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (ATTEMPTS, attempts.to_bytes()))
 
 
-def peek_scheme(path: Path) -> Scheme:
+def peek_scheme(path: Path) -> SealingScheme:
     """The scheme that unseals the keystore of a stopped custodian. Raises the errors of :meth:`SealedKeystore.open`."""
     sealed = SealedKeystore.open(path)
     try:

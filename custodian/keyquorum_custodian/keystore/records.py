@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.ceremony.make import Seed
-from keyquorum_core.ceremony.states import MAKING, Kind, State, Step
+from keyquorum_core.ceremony.states import MAKING, CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_custodian.decide.records import (
     ApprovalRow,
-    CeremonyRow,
+    CeremonyRecordRow,
     EpochRow,
     cannot_give,
 )
@@ -117,37 +117,37 @@ class SeedRecords(Vault):
 
     # -- ceremonies ------------------------------------------------------------------------------------------------
 
-    def ceremonies(self, since: int = 0) -> tuple[CeremonyRow, ...]:
+    def ceremonies(self, since: int = 0) -> tuple[CeremonyRecordRow, ...]:
         """Those that have changed at the unix time ``since`` or later."""
         return self._ceremonies("WHERE updated_at >= ? ORDER BY updated_at, ceremony_id", since)
 
-    def ceremonies_of(self, key_id: str, epoch: int) -> tuple[CeremonyRow, ...]:
+    def ceremonies_of(self, key_id: str, epoch: int) -> tuple[CeremonyRecordRow, ...]:
         """All ceremonies for this epoch, ended ones too."""
         return self._ceremonies("WHERE key_id = ? AND epoch = ? ORDER BY updated_at, ceremony_id", key_id, epoch)
 
-    def gifts_of(self, key_id: str) -> tuple[CeremonyRow, ...]:
+    def gifts_of(self, key_id: str) -> tuple[CeremonyRecordRow, ...]:
         """The ceremonies in which this custodian has given seeds of the key, newest first."""
-        return self._ceremonies("WHERE key_id = ? AND state = ? ORDER BY updated_at DESC", key_id, State.GIVEN)
+        return self._ceremonies("WHERE key_id = ? AND state = ? ORDER BY updated_at DESC", key_id, CeremonyState.GIVEN)
 
-    def ceremony(self, ceremony_id: str) -> CeremonyRow | None:
+    def ceremony(self, ceremony_id: str) -> CeremonyRecordRow | None:
         return next(iter(self._ceremonies("WHERE ceremony_id = ?", ceremony_id)), None)
 
-    def live_ceremony(self, key_id: str, epoch: int) -> CeremonyRow | None:
+    def live_ceremony(self, key_id: str, epoch: int) -> CeremonyRecordRow | None:
         """The *generate* or *rotate* ceremony for this epoch that is not cancelled, or None. There is at most one."""
         if epoch > MAX_INTEGER:  # as in SeedRecords.epoch
             return None
         where = f"WHERE key_id = ? AND epoch = ? AND state <> 'cancelled' AND kind IN {_MAKING}"
         return next(iter(self._ceremonies(where, key_id, epoch)), None)
 
-    def _ceremonies(self, where: str, *values: object) -> tuple[CeremonyRow, ...]:
+    def _ceremonies(self, where: str, *values: object) -> tuple[CeremonyRecordRow, ...]:
         return tuple(
-            CeremonyRow(
+            CeremonyRecordRow(
                 str(ceremony_id),
-                Kind(str(kind)),
+                CeremonyKind(str(kind)),
                 str(key_id),
                 number(epoch),
-                State(str(state)),
-                State(str(cancelled_from)) if cancelled_from is not None else None,
+                CeremonyState(str(state)),
+                CeremonyState(str(cancelled_from)) if cancelled_from is not None else None,
                 blob(plan),
                 tuple(str(signers).split()),
                 str(cause),
@@ -159,7 +159,7 @@ class SeedRecords(Vault):
             )
         )
 
-    def insert_ceremony(self, row: CeremonyRow, now: int) -> None:
+    def insert_ceremony(self, row: CeremonyRecordRow, now: int) -> None:
         """Store a new ceremony."""
         self._db.execute(
             "INSERT INTO ceremonies (ceremony_id, kind, key_id, epoch, state, cancelled_from, plan, signers, cause,"
@@ -178,13 +178,13 @@ class SeedRecords(Vault):
             ),
         )
 
-    def move_ceremony(self, ceremony_id: str, state: State, now: int, cause: str = "") -> None:
+    def move_ceremony(self, ceremony_id: str, state: CeremonyState, now: int, cause: str = "") -> None:
         """Change a ceremony's state. A cancelled ceremony keeps the state that it was cancelled from."""
         stored = self._rows("SELECT state FROM ceremonies WHERE ceremony_id = ?", ceremony_id)
         # A repair of another key can cancel a ceremony while its step runs. Only a certificate ends a cancellation.
-        if stored and stored[0][0] == State.CANCELLED and state is not State.ACTIVE:
+        if stored and stored[0][0] == CeremonyState.CANCELLED and state is not CeremonyState.ACTIVE:
             raise StateError(Reason.STATE, f"ceremony {ceremony_id} is cancelled")
-        came_from = "state" if state is State.CANCELLED else "cancelled_from"
+        came_from = "state" if state is CeremonyState.CANCELLED else "cancelled_from"
         self._db.execute(
             f"UPDATE ceremonies SET cancelled_from = {came_from}, state = ?, cause = ?, updated_at = ?"  # noqa: S608
             " WHERE ceremony_id = ?",
@@ -264,7 +264,7 @@ class SeedRecords(Vault):
 
     # -- answers and accusations -----------------------------------------------------------------------------------
 
-    def answer(self, ceremony_id: str, step: Step) -> tuple[bytes, bytes] | None:
+    def answer(self, ceremony_id: str, step: CeremonyStep) -> tuple[bytes, bytes] | None:
         """``(digest of the request, answer)`` of an answered step, or None."""
         rows = self._rows(
             "SELECT request, answer FROM ceremony_steps WHERE ceremony_id = ? AND step = ?", ceremony_id, str(step)
@@ -275,10 +275,10 @@ class SeedRecords(Vault):
         """The certificates of this key with this custodian's signature, the highest first. Some made no epoch."""
         query = "SELECT ceremony_id FROM ceremonies WHERE key_id = ? ORDER BY epoch DESC"
         for (ceremony_id,) in self._rows(query, key_id):
-            if (found := self.answer(str(ceremony_id), Step.CONFIRM)) is not None:
+            if (found := self.answer(str(ceremony_id), CeremonyStep.CONFIRM)) is not None:
                 yield found[1]
 
-    def save_answer(self, ceremony_id: str, step: Step, request: bytes, answer: bytes) -> None:
+    def save_answer(self, ceremony_id: str, step: CeremonyStep, request: bytes, answer: bytes) -> None:
         self._db.execute("INSERT INTO ceremony_steps VALUES (?, ?, ?, ?)", (ceremony_id, str(step), request, answer))
 
     def save_accusation(self, accusation: Accusation, now: int) -> None:
@@ -306,15 +306,15 @@ class SeedRecords(Vault):
 
     # -- parts and seeds -------------------------------------------------------------------------------------------
 
-    def insert_parts(self, row: CeremonyRow, parts: Mapping[int, bytes]) -> None:
+    def insert_parts(self, row: CeremonyRecordRow, parts: Mapping[int, bytes]) -> None:
         """Store this custodian's own parts, by index."""
         self._put_indexed("parts", row.ceremony_id, row.key_id, row.epoch, parts)
 
-    def parts(self, row: CeremonyRow) -> dict[int, bytes]:
+    def parts(self, row: CeremonyRecordRow) -> dict[int, bytes]:
         """This custodian's own parts in a ceremony, by index."""
         return self._indexed("parts", row.ceremony_id, row.key_id, row.epoch)
 
-    def replace_parts_by_seeds(self, row: CeremonyRow, seeds: Mapping[int, bytes]) -> None:
+    def replace_parts_by_seeds(self, row: CeremonyRecordRow, seeds: Mapping[int, bytes]) -> None:
         """Store the seeds of a ceremony, and delete the parts and the ceremony key that they were made from."""
         # A repair of another key could have brought an epoch with this id, while these seeds were computed.
         if self.has_made_epoch(row.ceremony_id):
@@ -356,11 +356,11 @@ class SeedRecords(Vault):
                     self.token_seeds.drop(value)
         return self._db.execute("DELETE FROM seeds WHERE ceremony_id = ?", (ceremony_id,)).rowcount
 
-    def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, bytes]:
+    def seeds(self, row: EpochRow | CeremonyRecordRow) -> dict[int, bytes]:
         """The seeds that a ceremony made, by index, as bytes. Raises ``UNSUPPORTED`` if they are keys in a token."""
         return plain(self.held_seeds(row))
 
-    def held_seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:
+    def held_seeds(self, row: EpochRow | CeremonyRecordRow) -> dict[int, Seed]:
         """The seeds that a ceremony made, by index: as bytes, or as keys in a token."""
         return self._held(self._indexed("seeds", row.ceremony_id, row.key_id, row.epoch))
 
@@ -368,7 +368,7 @@ class SeedRecords(Vault):
         kept = self.token_seeds
         return {index: value if kept is None else kept.get(value) for index, value in found.items()}
 
-    def seeds_in_pieces(self, row: EpochRow | CeremonyRow) -> Iterator[dict[int, Seed]]:
+    def seeds_in_pieces(self, row: EpochRow | CeremonyRecordRow) -> Iterator[dict[int, Seed]]:
         """:meth:`held_seeds` in pieces of a few hundred. Each piece is read when the caller asks for it."""
         after, more = -1, True
         while more:

@@ -18,9 +18,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_custodian.keystore.database import RECORD, blob
 from keyquorum_custodian.keystore.locked import ATTEMPTS, TOKEN_SEEDS, UNSCRUBBED
-from keyquorum_custodian.keystore.sealing.record import INSTANCE_SIZE, Scheme, token_key_of
+from keyquorum_custodian.keystore.sealing.record import INSTANCE_SIZE, SealingScheme, token_key_of
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping, seal_key
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import clear_leftovers, name_leftovers, named_leftovers
@@ -114,7 +114,7 @@ def reseal(store: Keystore, wrapping: Wrapping) -> None:
         old.close()
 
 
-def _clear(store: Keystore, *tokens: Token | None) -> None:
+def _clear(store: Keystore, *tokens: Pkcs11Token | None) -> None:
     try:
         clear_leftovers(store, *tokens)
     except KeyquorumError as error:
@@ -125,17 +125,17 @@ def _seeds_after(store: Keystore, wrapping: Wrapping) -> TokenSeeds | None:
     """Where the new scheme stores seeds: in a token, or None for the keystore. Raises ``STATE`` if the seeds would have
     to leave a token."""
     token, now = wrapping.token, store.token_seeds
-    if now is not None and (wrapping.scheme is not Scheme.PKCS11_SEEDS or token is not now.token):
+    if now is not None and (wrapping.scheme is not SealingScheme.PKCS11_SEEDS or token is not now.token):
         if store.select("SELECT 1 FROM seeds LIMIT 1"):
             raise StateError(
                 Reason.STATE,
                 "the seeds are keys in the token, and cannot be exported from it",
-                expected=f"scheme {Scheme.PKCS11_SEEDS} with the same token",
+                expected=f"scheme {SealingScheme.PKCS11_SEEDS} with the same token",
                 actual=str(wrapping.scheme),
                 next_step="Create a new custodian with the other scheme, and replace this one with it.",
             )
         now = None
-    if wrapping.scheme is not Scheme.PKCS11_SEEDS or token is None or now is not None:
+    if wrapping.scheme is not SealingScheme.PKCS11_SEEDS or token is None or now is not None:
         return now
     instance = os.urandom(INSTANCE_SIZE)
     found = store.select("SELECT value FROM meta WHERE name = ?", TOKEN_SEEDS)

@@ -25,7 +25,7 @@ _MAX_MARK: Final = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class RestoreRecord:
     """The mark of a keystore that was restored from a backup. Times are in unix seconds.
 
     - ``backup_id``, ``statement``: the backup's id, and the digest of its statement.
@@ -64,7 +64,7 @@ class Mark:
         )
 
     @staticmethod
-    def parse(data: bytes) -> Mark:
+    def parse(data: bytes) -> RestoreRecord:
         """Raises :class:`MalformedError`."""
         fields = canonical(data, "mark of a restore", _MAX_MARK)
         withheld = {}
@@ -72,7 +72,7 @@ class Mark:
             entry = Fields(value, "mark of a restore")
             withheld[entry.text("key_id"), entry.integer("epoch")] = entry.texts("said_by", max_items=256)
             entry.done()
-        mark = Mark(
+        mark = RestoreRecord(
             fields.text("backup_id"),
             fields.text("statement"),
             fields.text("request_id"),
@@ -86,7 +86,7 @@ class Mark:
         return mark
 
 
-def write_mark(keystore: Keystore, mark: Mark) -> None:
+def write_restore_record(keystore: Keystore, mark: RestoreRecord) -> None:
     """Store the mark. Call this inside a transaction, and :meth:`RestoreState.change` after it."""
     keystore.change("INSERT OR REPLACE INTO meta VALUES (?, ?)", _META, mark.payload())
 
@@ -98,7 +98,7 @@ class RestoreState:
     def __init__(self, keystore: Keystore) -> None:
         self._keystore = keystore
         rows = keystore.select("SELECT value FROM meta WHERE name = ?", _META)
-        self.mark = Mark.parse(blob(rows[0][0])) if rows else None
+        self.mark = RestoreRecord.parse(blob(rows[0][0])) if rows else None
         self.is_joint = False
         """Whether other custodians have lost their keys together with this one."""
 
@@ -141,6 +141,7 @@ class RestoreState:
                 next_step="If the operators confirm that, they destroy it again: `keyquorum key destroy`.",
             )
 
-    def change(self, mark: Mark) -> None:
-        """Use this mark from now on. Call it after the transaction in which :func:`write_mark` stored the mark."""
+    def change(self, mark: RestoreRecord) -> None:
+        """Use this mark from now on. Call it after the transaction in which :func:`write_restore_record` stored the
+        mark."""
         self.mark = mark

@@ -28,7 +28,7 @@ from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.database import RECORD, blob, connect, number, storage
 from keyquorum_custodian.keystore.locked import ATTEMPTS, TOKEN_SEEDS, UNSCRUBBED, SealedKeystore
 from keyquorum_custodian.keystore.records import SeedRecords
-from keyquorum_custodian.keystore.sealing.record import INSTANCE_SIZE, Scheme, SealingRecord, TokenKey, scheme_of
+from keyquorum_custodian.keystore.sealing.record import INSTANCE_SIZE, SealingRecord, SealingScheme, TokenKey, scheme_of
 from keyquorum_custodian.keystore.sealing.refused_pins import PinMark
 from keyquorum_custodian.keystore.sealing.schemes import (
     PassphraseWrapping,
@@ -42,7 +42,7 @@ from keyquorum_custodian.keystore.token_cleanup import clear_leftovers
 from keyquorum_runtime.system.logs import logger
 
 if TYPE_CHECKING:
-    from keyquorum_custodian.keystore.sealing.token import Token
+    from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 
 _SLOTS = re.compile(rb'"slots":([0-9]+)')
@@ -51,7 +51,7 @@ _OWN_KEYS = ("ed25519", "ml-dsa-65", "hpke", "witness-ed25519", "witness-ml-dsa-
 """Names of the custodian's own private keys, in the order in which :meth:`Keystore.put_keys` writes them."""
 
 
-class ReleaseRecord(NamedTuple):
+class StoredRelease(NamedTuple):
     """The record of an answered release. ``released_at`` is in unix seconds, ``…_sha256`` in hex."""
 
     leaf_hash: bytes
@@ -92,7 +92,7 @@ class Keystore(SeedRecords):
         """
         if isinstance(sealing, str):
             sealing = PassphraseWrapping(sealing, opslimit, memlimit)
-        if sealing.token is not None and sealing.scheme is Scheme.PKCS11_SEEDS:
+        if sealing.token is not None and sealing.scheme is SealingScheme.PKCS11_SEEDS:
             sealing.token.check_accepts_seeds()  # first, so that a refusal leaves no key in the token
         kek = AESGCM.generate_key(256)
         wrapped = seal_key(sealing, kek, custodian_id)
@@ -103,7 +103,7 @@ class Keystore(SeedRecords):
         except OSError as error:
             raise UnavailableError(Reason.STORAGE, f"{path} could not be created", actual=error.strerror) from None
         store = cls(path, custodian_id, connect(path), AESGCM(kek), token=sealing.token)
-        instance = os.urandom(INSTANCE_SIZE) if sealing.scheme is Scheme.PKCS11_SEEDS else b""
+        instance = os.urandom(INSTANCE_SIZE) if sealing.scheme is SealingScheme.PKCS11_SEEDS else b""
         with storage(path):
             schema.migrate(store._db, str(path))
         with store.transaction():
@@ -143,7 +143,7 @@ class Keystore(SeedRecords):
         """
         opened = _unwrap(sealed, secret, module, retry_pin)
         try:
-            kept = _token_seeds(opened.token, sealed) if sealed.scheme is Scheme.PKCS11_SEEDS else None
+            kept = _token_seeds(opened.token, sealed) if sealed.scheme is SealingScheme.PKCS11_SEEDS else None
         except BaseException:
             if opened.token is not None:
                 opened.token.close()
@@ -162,7 +162,7 @@ class Keystore(SeedRecords):
         return store
 
     @property
-    def scheme(self) -> Scheme:
+    def scheme(self) -> SealingScheme:
         """The scheme that unseals this keystore."""
         return scheme_of(self.sealing_record())
 
@@ -293,7 +293,7 @@ class Keystore(SeedRecords):
 
     # -- releases and appraisals -----------------------------------------------------------------------------------
 
-    def record_release(self, record: ReleaseRecord, *, counted: bool = True) -> bool:
+    def record_release(self, record: StoredRelease, *, counted: bool = True) -> bool:
         """Store a release before it is answered. Returns False if this leaf was already answered."""
         with storage(self.path):
             self._synchronise("NORMAL")
@@ -394,7 +394,7 @@ class Keystore(SeedRecords):
 
 
 def _unwrap(sealed: SealedKeystore, secret: Secret, module: str, retry_pin: bool) -> Unwrapped:
-    by = None if sealed.scheme is Scheme.PASSPHRASE else SealingRecord.parse(sealed.record).by
+    by = None if sealed.scheme is SealingScheme.PASSPHRASE else SealingRecord.parse(sealed.record).by
     if not isinstance(by, TokenKey) or not isinstance(secret, str):
         return unwrap(sealed.record, sealed.custodian_id, secret, module)
     mark = PinMark(sealed.path.parent, by, secret)
@@ -415,7 +415,7 @@ def _unwrap(sealed: SealedKeystore, secret: Secret, module: str, retry_pin: bool
     return opened
 
 
-def _token_seeds(token: Token | None, sealed: SealedKeystore) -> TokenSeeds:
+def _token_seeds(token: Pkcs11Token | None, sealed: SealedKeystore) -> TokenSeeds:
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 
     instance = sealed.token_instance()

@@ -17,11 +17,11 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.keystore.database import RECORD, Vault, blob
 from keyquorum_custodian.keystore.locked import TOKEN_KEYS, TOKEN_SEEDS
 from keyquorum_custodian.keystore.records import SeedRecords
-from keyquorum_custodian.keystore.sealing.record import KEY_ID_SIZE, Scheme, TokenKey, scheme_of, token_key_of
+from keyquorum_custodian.keystore.sealing.record import KEY_ID_SIZE, SealingScheme, TokenKey, scheme_of, token_key_of
 from keyquorum_runtime.system.logs import logger
 
 if TYPE_CHECKING:
-    from keyquorum_custodian.keystore.sealing.token import Token
+    from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 
 _MAX: Final = 1 << 20
 _MAX_KEYS: Final = 1024
@@ -88,20 +88,20 @@ def _instance(store: Vault) -> bytes:
     return blob(rows[0][0]) if rows else b""
 
 
-def _destroy_copied_seeds(store: SeedRecords, token: Token, listed: TokenKey) -> None:
+def _destroy_copied_seeds(store: SeedRecords, token: Pkcs11Token, listed: TokenKey) -> None:
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 
     record, instance = store.sealing_record(), _instance(store)
     in_use = token_key_of(record)
     # The token in use can have a second name, as a member of a group of modules does.
-    if scheme_of(record) is Scheme.PKCS11_SEEDS and in_use and (token.keeps(in_use) or token.has(in_use.key_id)):
+    if scheme_of(record) is SealingScheme.PKCS11_SEEDS and in_use and (token.keeps(in_use) or token.has(in_use.key_id)):
         return
     # If the listed key is gone, this may be an old copy of a keystore that has moved its seeds there since.
     if instance and token.has(listed.key_id):
         TokenSeeds.destroy_all(token, instance, store.custodian_id, store.known_epochs())
 
 
-def clear_leftovers(store: SeedRecords, *tokens: Token | None) -> None:
+def clear_leftovers(store: SeedRecords, *tokens: Pkcs11Token | None) -> None:
     """Destroy the listed keys that are in these tokens, and first the seeds that a failed change has copied there.
 
     If a key cannot be destroyed, this only logs a warning, because the key opens nothing. It stays in the list. The key

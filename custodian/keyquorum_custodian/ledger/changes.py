@@ -14,8 +14,8 @@ from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from keyquorum_core.cache import Cache
-from keyquorum_core.changes.decided import Decided
-from keyquorum_core.changes.epochs import CATALOGUE, Span, key_topic
+from keyquorum_core.changes.decided import CommitDeclaration
+from keyquorum_core.changes.epochs import CATALOGUE, EpochRange, key_topic
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, effect_of, name_of, next_history
 from keyquorum_core.changes.state import Effect, InForce
@@ -24,13 +24,13 @@ from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import only_adds
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.from_backup import BACKUP_LOG, decided_in_backup, lost_before
+from keyquorum_custodian.ledger.from_backup import BACKUP_LOG, committed_in_backup, lost_before
 from keyquorum_runtime.system.logs import logger
 
 _TOPIC: Final = """
@@ -60,8 +60,8 @@ FROM json_each(?)
 _LAST: Final = "SELECT history, time FROM changes WHERE log = ? AND leaf_index < ? ORDER BY leaf_index DESC LIMIT 1"
 
 
-class Changes:
-    """The state of one log. Used from one thread. :class:`~keyquorum_custodian.ledger.reader.Reader` feeds it.
+class LedgerChanges:
+    """The state of one log. Used from one thread. :class:`~keyquorum_custodian.ledger.reader.EntryReader` feeds it.
 
     ``cluster_id`` is from this custodian's roster. While it is empty, the ledger decides nothing, and has no changes.
     """
@@ -70,7 +70,7 @@ class Changes:
         self._keystore = keystore
         self._log = log
         self.cluster_id = cluster_id
-        self.decided_size = 0
+        self.committed_size = 0
         """The number of leaves that are read and decided."""
         self.roster: Roster | None = None
         """The newest roster in the ledger, which this custodian may not use yet."""
@@ -87,7 +87,7 @@ class Changes:
         """Each returns the digests of valid changes that wait for this custodian's admin."""
         self.offers: list[Callable[[], Iterable[bytes]]] = []
         """Each returns changes that this custodian wants the coordinator to enter."""
-        self.kept: Callable[[str, int], list[InForce]] = _nothing_kept
+        self.kept: Callable[[str, int], list[InForce]] = _nothing_retained
         """Given a tag and a size, returns the changes from lost logs that the first leaves have not superseded."""
         self.lost_depth = 0
         """The most changes that any topic has from lost logs."""
@@ -125,14 +125,14 @@ class Changes:
         """The topic's newest valid change, and then those that are kept from lost logs."""
         found = self.newest(topic)
         # A change that ends a kept restriction gives wider rights, so it must be decided.
-        kept = self.kept(topic.tag, self.decided_size)
+        kept = self.kept(topic.tag, self.committed_size)
         return kept if found is None else [found, *kept]
 
     def decided(self, topic: Topic) -> InForce | None:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
         return self.at(topic.tag, self.stated_size)
 
-    def later_decided_roster(self) -> Roster | None:
+    def later_committed_roster(self) -> Roster | None:
         """The decided roster, if it has a higher version than the installed one."""
         newest, installed = self.roster, self.installed
         if newest is None or installed is None or newest.version <= installed.version:
@@ -151,7 +151,7 @@ class Changes:
 
     def needed_roster(self) -> Roster | None:
         """The decided roster, if this custodian must install it to go on serving."""
-        decided = self.later_decided_roster()
+        decided = self.later_committed_roster()
         return None if decided is None or self.installed is None or only_adds(self.installed, decided) else decided
 
     def at(self, tag: str, size: int) -> InForce | None:
@@ -161,7 +161,7 @@ class Changes:
         if tag in self._unused:
             return None
         for digest, means, index, sha256 in self._keystore.select(_TOPIC, self._log, tag, size):
-            return InForce(str(digest), str(means), number(index), partial(self.content_of_leaf, str(sha256)))
+            return InForce(str(digest), str(means), number(index), partial(self.content_of_entry, str(sha256)))
         if size == MAX_INTEGER:
             self._unused[tag] = None
         return None
@@ -180,7 +180,7 @@ class Changes:
         query = "SELECT tag FROM change_topics WHERE log = ? AND leaf_index >= ?"
         return {str(tag) for (tag,) in self._keystore.select(query, self._log, index)}
 
-    def last_leaf(self, tags: Collection[str], size: int) -> int | None:
+    def last_entry(self, tags: Collection[str], size: int) -> int | None:
         """The last of the first ``size`` leaves that has changed one of these topics."""
         ((found,),) = self._keystore.select(_LAST_LEAF, self._log, size, json.dumps([*tags]))
         return None if found is None else number(found)
@@ -210,7 +210,7 @@ class Changes:
         if (newest := self.decided(topic)) is None:
             return None
         query = "SELECT leaf_index FROM change_topics WHERE log = ? AND tag = ? AND means = ? AND leaf_index <= ?"
-        means = str(Span(topic.read(newest).first, epoch))
+        means = str(EpochRange(topic.read(newest).first, epoch))
         rows = self._keystore.select(query, self._log, topic.tag, means, newest.index)
         return self.at(topic.tag, number(rows[0][0]) + 1) if rows else None
 
@@ -219,7 +219,7 @@ class Changes:
         query = "SELECT count(*) FROM change_topics WHERE log = ? AND tag = ? AND instr(means, ' ') = 0"
         return number(self._keystore.select(query, self._log, CATALOGUE.tag)[0][0])
 
-    def meanings_at(self, index: int) -> list[str]:
+    def values_at(self, index: int) -> list[str]:
         """What the change in this leaf means, in its topic and in its marks."""
         query = "SELECT means FROM change_topics WHERE log = ? AND leaf_index = ?"
         return [str(means) for (means,) in self._keystore.select(query, self._log, index)]
@@ -269,10 +269,10 @@ class Changes:
             size = found.index
         return rosters[::-1]
 
-    def word(self, roster: InForce, custodian: PublicIdentity) -> Decided:
+    def word(self, roster: InForce, custodian: PublicIdentity) -> CommitDeclaration:
         """What this custodian says when the leaf of this roster is decided."""
         # A fork can have the same roster after other changes, so its digest would not be enough.
-        return Decided(self.before(roster.index + 1)[0], custodian.fingerprint)
+        return CommitDeclaration(self.before(roster.index + 1)[0], custodian.fingerprint)
 
     def reported_log(self) -> str:
         """The last log that this custodian has accepted, or its backup's changes until it has read as many."""
@@ -288,15 +288,15 @@ class Changes:
         """Some change leaves after the ``first`` ones, by default of :meth:`reported_log`."""
         return [blob(leaf) for (leaf,) in self._keystore.select(_LEAVES, log or self.reported_log(), first)]
 
-    def decided_count(self) -> int:
+    def committed_count(self) -> int:
         """How many of :meth:`leaves` were decided, in that log or an earlier one."""
         counts = [number(count) for (count,) in self._keystore.select(_DECIDED_COUNTS)]
-        in_backup, _ = decided_in_backup(self._keystore)
+        in_backup, _ = committed_in_backup(self._keystore)
         return max([in_backup, *counts])
 
-    def has_earlier_decisions(self) -> bool:
+    def has_earlier_commits(self) -> bool:
         """Whether this log begins with the decided changes of each earlier one, and of a restored backup."""
-        _, in_backup = decided_in_backup(self._keystore)
+        _, in_backup = committed_in_backup(self._keystore)
         return self.knows(in_backup) and all(self.knows(log.before(decided)[0]) for log, decided in self._earlier_logs)
 
     def states_of(self, tags: Iterable[str]) -> tuple[TopicState, ...]:
@@ -308,17 +308,17 @@ class Changes:
             return state_loss(self.lost_before)
         newest = self.at(tag, MAX_INTEGER)
         # A change in a fork could otherwise end a kept restriction at the clients.
-        kept = _strictest(tag, self.kept(tag, self.decided_size))
+        kept = _strictest(tag, self.kept(tag, self.committed_size))
         return TopicState(tag, *_stated(newest), *_stated(self.at(tag, size)), *_stated(kept))
 
     @property
     def stated_size(self) -> int:
         """The number of leaves whose changes are decided, in this log or in an earlier one."""
-        if self.decided_size:
-            return self.decided_size
+        if self.committed_size:
+            return self.committed_size
         # Until a continuation is decided, no topic would have a decided change, and an undecided one would count alone.
         if self._last_carried[0] != self.history:
-            self._last_carried = self.history, self._carried() if self.has_earlier_decisions() else 0
+            self._last_carried = self.history, self._carried() if self.has_earlier_commits() else 0
         return self._last_carried[1]
 
     def _carried(self) -> int:
@@ -331,14 +331,14 @@ class Changes:
         rows = self._keystore.select("SELECT leaf_index FROM changes WHERE log = ? AND digest = ?", self._log, digest)
         return number(rows[0][0]) if rows and digest else None
 
-    def logs(self) -> list[tuple[Changes, int]]:
+    def logs(self) -> list[tuple[LedgerChanges, int]]:
         """The logs that this custodian has followed, this one last. Each comes with the number of leaves that count."""
         return [*self._earlier_logs, (self, MAX_INTEGER)]
 
     @cached_property
-    def _earlier_logs(self) -> list[tuple[Changes, int]]:
+    def _earlier_logs(self) -> list[tuple[LedgerChanges, int]]:
         rows = self._keystore.select(_EARLIER, self._log)
-        return [(Changes(self._keystore, str(log), self.cluster_id), number(decided)) for log, decided in rows]
+        return [(LedgerChanges(self._keystore, str(log), self.cluster_id), number(decided)) for log, decided in rows]
 
     def valid(self, kinds: Collection[str], first: int) -> Iterator[tuple[str, InForce]]:
         """The valid changes of these kinds from leaf ``first`` on, in order, each with its kind. Without ``means``."""
@@ -346,7 +346,7 @@ class Changes:
             for index, leaf, digest, sha256 in rows:
                 first, kind = number(index) + 1, _kind_of(blob(leaf))
                 if kind in kinds:
-                    yield kind, InForce(str(digest), "", number(index), partial(self.content_of_leaf, str(sha256)))
+                    yield kind, InForce(str(digest), "", number(index), partial(self.content_of_entry, str(sha256)))
 
     @property
     def keys_followed(self) -> int:
@@ -374,9 +374,9 @@ class Changes:
         # A void content can be the bare payload of a valid one.
         query = "SELECT content_sha256 FROM changes WHERE log = ? AND digest = ?"
         rows = self._keystore.select(query, self._log, digest) if digest else ()
-        return self.content_of_leaf(str(rows[0][0]) if rows else digest)
+        return self.content_of_entry(str(rows[0][0]) if rows else digest)
 
-    def content_of_leaf(self, sha256: str) -> bytes:
+    def content_of_entry(self, sha256: str) -> bytes:
         """The content with exactly this digest. Raises ``NOT_FOUND``."""
         for (content,) in self._keystore.select("SELECT content FROM change_contents WHERE sha256 = ?", sha256):
             return blob(content)
@@ -384,7 +384,7 @@ class Changes:
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
-    def apply(self, index: int, leaf: Change, content: bytes) -> None:
+    def apply(self, index: int, leaf: ChangeEntry, content: bytes) -> None:
         """Judge and store the next change, inside the caller's transaction. Raises ``STORAGE``."""
         self.history, self.time = next_history(self.history, leaf.to_bytes()), max(self.time, leaf.time)
         effect = self._judge(index, leaf, content)
@@ -401,7 +401,7 @@ class Changes:
         if effect.topic == ROSTER:
             self.roster = peek_roster(content)
 
-    def _judge(self, index: int, leaf: Change, content: bytes) -> Effect | None:
+    def _judge(self, index: int, leaf: ChangeEntry, content: bytes) -> Effect | None:
         effect = effect_of(leaf, content, self, lambda digest: self.index_of(digest) is not None)
         if isinstance(effect, KeyquorumError):
             logger().info("a change in the ledger was rejected", leaf=index, topic=leaf.kind, why=effect.message)
@@ -409,13 +409,13 @@ class Changes:
         return effect
 
 
-def _nothing_kept(_tag: str, _size: int) -> list[InForce]:
+def _nothing_retained(_tag: str, _size: int) -> list[InForce]:
     return []
 
 
 @lru_cache(maxsize=8)  # each listener asks about a new change, when it is read and when it is decided
 def _kind_of(leaf: bytes) -> str:
-    return Change.parse(leaf).kind
+    return ChangeEntry.parse(leaf).kind
 
 
 def _strictest(tag: str, kept: list[InForce]) -> InForce | None:

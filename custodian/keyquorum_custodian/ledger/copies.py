@@ -28,7 +28,7 @@ _TABLE: Final = (
 )
 
 
-class LeafCopies:
+class EntryCopies:
     """The newest leaves of each log, without gaps. Methods block, and any thread may call them.
 
     They raise :class:`UnavailableError` (``STORAGE``). ``log`` is the name of a log in the keystore.

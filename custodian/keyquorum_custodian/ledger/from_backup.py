@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from keyquorum_core.changes.rules import NO_HISTORY, next_history
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 
@@ -20,17 +20,17 @@ _LOST_BEFORE: Final = "history-lost-before"
 _LAST: Final = "SELECT history FROM changes WHERE log = ? AND leaf_index < ? ORDER BY leaf_index DESC LIMIT 1"
 
 
-def keep_change(keystore: Keystore, position: int, leaf: bytes, *, is_decided: bool) -> None:
+def keep_change(keystore: Keystore, position: int, leaf: bytes, *, is_committed: bool) -> None:
     """Store the backup's next change leaf. Call this inside a transaction."""
-    change = Change.parse(leaf)
+    change = ChangeEntry.parse(leaf)
     history = next_history(_history(keystore, position), leaf)
     row = BACKUP_LOG, position, leaf, change.content_sha256, history, change.time
     keystore.change("INSERT INTO changes VALUES (?, ?, ?, ?, '', ?, ?)", *row)
-    if is_decided:
+    if is_committed:
         _put(keystore, _DECIDED, position + 1)
 
 
-def decided_in_backup(keystore: Keystore) -> tuple[int, str]:
+def committed_in_backup(keystore: Keystore) -> tuple[int, str]:
     """How many of the backup's changes were decided, and their history."""
     count = _get(keystore, _DECIDED)
     return count, _history(keystore, count)

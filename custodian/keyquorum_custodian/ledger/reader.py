@@ -15,19 +15,19 @@ from typing import Final, Protocol
 from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import MAX_CONTENT
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.leaves.types import Change, Continuation, Run
+from keyquorum_core.leaves.types import ChangeEntry, Run, SuccessorLedgerEntry
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_core.ledger.tiles import MAX_ENTRY
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.rivals import Rivals
 from keyquorum_custodian.ledger.runs import Runs
 from keyquorum_custodian.ledger.witness import Tail, Witness
 
-_CHANGE: Final = Change.ending()
+_CHANGE: Final = ChangeEntry.ending()
 _RUN_OR_CHANGE: Final = Run.ending(), _CHANGE
 _CERTIFICATE: Final = f'"kind":"{KEY}"'.encode()
 _RECENT: Final = 64
@@ -46,7 +46,7 @@ class Transitions(Protocol):
     def decided(self, read: int, accepted: int) -> int: ...
 
 
-class Reader:
+class EntryReader:
     """Follows the witness's log. Used from one thread. ``clock`` returns unix seconds."""
 
     def __init__(self, keystore: Keystore, witness: Witness, cluster_id: str, clock: Callable[[], float]) -> None:
@@ -62,8 +62,8 @@ class Reader:
                 keystore.change("INSERT INTO ledger_reading VALUES (?, 0, x'', 0, ?, 0)", *row)
         ((read, hashes, decided, since),) = keystore.select(query, self._log)
         self._tree = CompactRange.restore(0, number(read), _split(hashes))
-        self.changes = Changes(keystore, self._log, cluster_id)
-        self.changes.decided_size = number(decided)
+        self.changes = LedgerChanges(keystore, self._log, cluster_id)
+        self.changes.committed_size = number(decided)
         self.rivals = Rivals(keystore, self.changes)
         self._since = number(since)
         self._opened_at = now
@@ -87,7 +87,7 @@ class Reader:
     @property
     def decided(self) -> int:
         """How many of them are decided. It is stored, so it survives a restart while another custodian is away."""
-        return self.changes.decided_size
+        return self.changes.committed_size
 
     @property
     def since(self) -> int:
@@ -103,7 +103,7 @@ class Reader:
         return self._replaced_at[1]
 
     @staticmethod
-    def require_deciding() -> None:
+    def require_committing_ledger() -> None:
         """Raises ``ROSTER`` if the ledger has no changes to make a statement about (``legacy.ledger``)."""
 
     def apply_pending(self) -> None:
@@ -196,11 +196,11 @@ class Reader:
         # With cosignatures from before the installation, the coordinator could make a rival final.
         if self.rivals.is_found():  # check
             return
-        if (decided := self._decided_now()) > self.decided:
-            self._store_decided(decided)
+        if (decided := self._committed_now()) > self.decided:
+            self._store_committed(decided)
         self._advance_time()
 
-    def _decided_now(self) -> int:
+    def _committed_now(self) -> int:
         return 0 if self.transitions is None else self.transitions.decided(self.read, self._witness.size)
 
     def _advance_time(self) -> None:
@@ -208,7 +208,7 @@ class Reader:
         if self._told and self._witness.vouchers is not None:
             self._witness.vouchers.advance_proposed(lambda history: self.changes.knows(history, self.decided))
 
-    def _store_decided(self, decided: int) -> None:
+    def _store_committed(self, decided: int) -> None:
         before = self.decided
         # The others can decide runs in the old log after this custodian has left it, until the new one is decided.
         since = max(self._since, int(self._clock())) if not before and self.since else self._since
@@ -217,7 +217,7 @@ class Reader:
         with self._keystore.transaction(durable=has_changes):
             query = "UPDATE ledger_reading SET decided = ?, since = ? WHERE log = ?"
             self._keystore.change(query, decided, since, self._log)
-        self.changes.decided_size, self._since = decided, since
+        self.changes.committed_size, self._since = decided, since
         if has_changes:
             self._tell()
 
@@ -249,7 +249,7 @@ class Reader:
     def _apply(self, first: int, leaves: Sequence[bytes], content_of: Callable[[str], bytes | None]) -> int:
         """Returns the number of leaves that could be read."""
         # The rosters in the ledger do not show a continuation from before the upgrade.
-        if not first and leaves and Continuation.recognise(leaves[0]) is not None:
+        if not first and leaves and SuccessorLedgerEntry.recognise(leaves[0]) is not None:
             self._since = self._since or self._opened_at
             self._keystore.change("UPDATE ledger_reading SET since = ? WHERE log = ?", self._since, self._log)
         if not first and self.transitions is not None:
@@ -262,7 +262,7 @@ class Reader:
                 continue
             if (run := Run.recognise(leaf)) is not None:
                 self.runs.count(index, run)
-            elif (change := Change.recognise(leaf)) is not None:
+            elif (change := ChangeEntry.recognise(leaf)) is not None:
                 content = content_of(change.content_sha256)
                 # Without the content, this custodian could judge otherwise than the others.
                 if content is None:

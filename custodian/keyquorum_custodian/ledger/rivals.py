@@ -11,10 +11,10 @@ from typing import Final
 from keyquorum_core.changes.rules import judge
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 
 _PROBLEM: Final = "two rosters of one version were signed: the ledger has one, and this custodian installed the other"
 _NEXT_STEP: Final = 'Tell the operators; see "Two rosters of one version" in docs/guides/operator/rosters.md.'
@@ -24,7 +24,7 @@ WHERE tag = ? AND means = ? AND leaf_index < decided AND digest <> ?
 """
 
 
-def require_no_decided_rival(keystore: Keystore, roster: Roster) -> None:
+def require_no_committed_rival(keystore: Keystore, roster: Roster) -> None:
     """Call this before a roster is stored as used. Raises :class:`RefusedError` (``ROSTER``), and ``STORAGE``."""
     # The custodian could never go back, and no continuation can leave out a decided roster.
     if found := keystore.select(_DECIDED, ROSTER.tag, str(roster.version), roster.digest):
@@ -40,12 +40,12 @@ def require_no_decided_rival(keystore: Keystore, roster: Roster) -> None:
 class Rivals:
     """Compares the ledger's rosters with the installed one and its predecessors. Methods raise ``STORAGE``."""
 
-    def __init__(self, keystore: Keystore, changes: Changes) -> None:
+    def __init__(self, keystore: Keystore, changes: LedgerChanges) -> None:
         self._keystore = keystore
         self._changes = changes
         self._is_next = False
 
-    def stops_at(self, leaf: Change, content: bytes) -> bool:
+    def stops_at(self, leaf: ChangeEntry, content: bytes) -> bool:
         """Whether the next change is a rival. It stays unread and uncosigned, so a continuation can leave it out."""
         if leaf.kind != ROSTER.kind:
             return False

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.leaves.types import Run
-from keyquorum_custodian.decide.release.runs import Progress, RunRule
+from keyquorum_custodian.decide.release.runs import ReadingProgress, RunRule
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 
@@ -15,7 +15,7 @@ from keyquorum_custodian.keystore.store import Keystore
 class Runs(RunRule):
     """The runs in one log. Used from one thread."""
 
-    def __init__(self, keystore: Keystore, log: str, progress: Progress) -> None:
+    def __init__(self, keystore: Keystore, log: str, progress: ReadingProgress) -> None:
         self._keystore = keystore
         self._log = log
         self._progress = progress

@@ -27,7 +27,7 @@ class StoredCheckpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class Alarm:
+class StoredAlarm:
     """Proof of a fork or rollback: two signed notes that contradict each other.
 
     ``known`` is the note that this custodian already had, empty if it had none. ``shown`` is the note that raised the
@@ -83,10 +83,10 @@ class LedgerStore:
             for name, time in until.items():
                 self._keystore.change("INSERT INTO ledger_vouchers VALUES (?, ?, ?)", log, name, time)
 
-    def alarms(self) -> tuple[Alarm, ...]:
+    def alarms(self) -> tuple[StoredAlarm, ...]:
         """All alarms, oldest first. Cleared ones are included."""
         rows = self._keystore.select(f"SELECT {_ALARM} FROM ledger_alarms ORDER BY number")  # noqa: S608
-        return tuple(Alarm(*row) for row in rows)  # type: ignore[arg-type]
+        return tuple(StoredAlarm(*row) for row in rows)  # type: ignore[arg-type]
 
     def raise_alarm(self, kind: str, evidence: bytes, known: bytes, shown: bytes, now: int) -> bool:
         """Store an alarm. Returns False if an alarm with the same ``evidence`` already exists, open or cleared."""
@@ -138,7 +138,7 @@ class ScratchLedgerStore(LedgerStore):
 
     def __init__(self) -> None:
         self._newest: StoredCheckpoint | None = None
-        self._raised: list[Alarm] = []
+        self._raised: list[StoredAlarm] = []
 
     def newest(self, log: str) -> StoredCheckpoint | None:
         return self._newest
@@ -146,13 +146,13 @@ class ScratchLedgerStore(LedgerStore):
     def accept(self, log: str, checkpoint: StoredCheckpoint, now: int) -> None:
         self._newest = checkpoint
 
-    def alarms(self) -> tuple[Alarm, ...]:
+    def alarms(self) -> tuple[StoredAlarm, ...]:
         return tuple(self._raised)
 
     def raise_alarm(self, kind: str, evidence: bytes, known: bytes, shown: bytes, now: int) -> bool:
         if any(alarm.evidence == evidence for alarm in self._raised):
             return False
-        self._raised.append(Alarm(len(self._raised) + 1, kind, evidence, known, shown, now, None, None))
+        self._raised.append(StoredAlarm(len(self._raised) + 1, kind, evidence, known, shown, now, None, None))
         return True
 
     def clear_alarm(self, number: int, why: str, now: int) -> None:

@@ -87,7 +87,7 @@ class Vouchers:
         """The time until which enough of them have vouched. It can be too early by a hundredth of ``max_age``."""
         return self._decided_at
 
-    def decided_size(self, own: int) -> int:
+    def committed_size(self, own: int) -> int:
         """The size of the largest tree that enough of them have cosigned since the start. This custodian has accepted
         ``own`` leaves, and never cosigns another history."""
         return self._trust.decided_at({**self._sizes, self._me: own})  # sizes are ordered as times are
@@ -105,9 +105,9 @@ class Vouchers:
         most = max(self._sizes.values(), default=0) if self._proposed else 0
         return sorted(name for name in self._until if self._sizes.get(name, 0) < most)
 
-    def advance_proposed(self, is_decided: Callable[[str], bool]) -> None:
+    def advance_proposed(self, is_committed: Callable[[str], bool]) -> None:
         """Raise the decision time to each proposed one whose history is decided. Raises ``STORAGE``."""
-        for history in list(takewhile(is_decided, self._proposed)):
+        for history in list(takewhile(is_committed, self._proposed)):
             self.advance(self._proposed.pop(history))
 
     def advance(self, decided_at: int) -> None:

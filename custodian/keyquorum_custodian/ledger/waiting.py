@@ -21,7 +21,7 @@ from keyquorum_core.times import moment
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.reader import EntryReader
 
 _SINCE: Final = "waiting-since/"
 """In the table ``meta``, before a change's digest."""
@@ -37,7 +37,7 @@ class WaitingPeriods:
     def __init__(
         self,
         keystore: Keystore,
-        reader: Reader,
+        reader: EntryReader,
         sources: Sources,
         time: SteadyTime,
         seconds: int,
@@ -79,19 +79,19 @@ class WaitingPeriods:
             self._examine(digest)
         for _, change in changes.valid(WAITING_KINDS, self._seen):
             # In a fork, the coordinator could hide the change from the public while its period passes.
-            if change.index >= changes.decided_size:  # check
+            if change.index >= changes.committed_size:  # check
                 break
             if self._waits(change.digest):
                 self._examine(change.digest)
                 self._make_room()
             self._seen = change.index + 1
-        self._seen = max(self._seen, changes.decided_size)
+        self._seen = max(self._seen, changes.committed_size)
         self._load_first_releases()
         self.check_counts()
 
     def _catch_up(self) -> None:
         # After a start, the coordinator could avoid every call that makes the listeners run.
-        if self._seen < self._changes.decided_size:
+        if self._seen < self._changes.committed_size:
             self.follow()
 
     def _examine(self, digest: str) -> None:
@@ -187,7 +187,7 @@ class WaitingPeriods:
             if self._passes(self.to_end, self._open[digest]):
                 last = 0 if entered is None else peek_bulletin(entered.content).issued_at
                 date = max(now, last + 1)
-                while not self._has_new_word(digest, last):
+                while not self._has_new_declaration(digest, last):
                     self._signed[digest] = said.sign(me, roster, date)
                     date += 1
                 offered.append(self._signed[digest])
@@ -227,7 +227,7 @@ class WaitingPeriods:
             return False
         return waiting.waiting(digest, self._changes) is not None
 
-    def _has_new_word(self, digest: str, after: int) -> bool:
+    def _has_new_declaration(self, digest: str, after: int) -> bool:
         """Whether the word that is signed for this change has a later date, and the ledger lacks it."""
         if digest not in self._signed:
             return False

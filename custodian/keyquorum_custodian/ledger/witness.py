@@ -29,14 +29,14 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.add_checkpoint import conflict, require_extension
 from keyquorum_core.ledger.checkpoints import Checkpoint
-from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Cosigner, Witnessed, verify_signature
+from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Cosigner, Cosigners, verify_signature
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, log_name, origin_digest
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_PROOF, verify_consistency, verify_inclusion
-from keyquorum_core.ledger.notes import Note, NoteSignature
+from keyquorum_core.ledger.notes import NoteSignature, SignedNote
 from keyquorum_core.times import duration
 from keyquorum_custodian.decide.release.request import Inclusion
-from keyquorum_custodian.ledger.store import Alarm, LedgerStore, StoredCheckpoint
+from keyquorum_custodian.ledger.store import LedgerStore, StoredAlarm, StoredCheckpoint
 from keyquorum_custodian.ledger.vouchers import Vouchers
 
 FORK: Final = "fork"
@@ -126,7 +126,7 @@ class Witness:
         max_age: int,
         max_decision_age: int = DECISION_AGE,
         vouchers: type[Vouchers] | None = Vouchers,
-        on_alarm: Callable[[Alarm], None] = lambda alarm: None,
+        on_alarm: Callable[[StoredAlarm], None] = lambda alarm: None,
         may_cosign: Callable[[], None] = lambda: None,
     ) -> None:
         self._trust = trust
@@ -137,7 +137,7 @@ class Witness:
         self._clock = clock
         self._max_age = max_age
         self._on_alarm = on_alarm
-        self._open_alarms: tuple[Alarm, ...] = ()
+        self._open_alarms: tuple[StoredAlarm, ...] = ()
         self._forgiven = 0
         self._read_alarms()
         self._last = self._restore()
@@ -210,9 +210,9 @@ class Witness:
         return self._vouchers.decided_at if self._vouchers is not None else 0
 
     @property
-    def decided_size(self) -> int:
+    def committed_size(self) -> int:
         """The number of leaves that a deciding set is known to have cosigned. No fork can replace them."""
-        return self._vouchers.decided_size(self._last.size) if self._vouchers is not None else 0
+        return self._vouchers.committed_size(self._last.size) if self._vouchers is not None else 0
 
     @property
     def vouchers(self) -> Vouchers | None:
@@ -225,7 +225,7 @@ class Witness:
         return self._vouchers.until if self._vouchers is not None else {}
 
     @property
-    def open_alarms(self) -> tuple[Alarm, ...]:
+    def open_alarms(self) -> tuple[StoredAlarm, ...]:
         """The alarms that are not cleared. They stop releases."""
         return self._open_alarms
 
@@ -238,7 +238,7 @@ class Witness:
             " docs/guides/custodian/alarms.md."
         ]
 
-    def alarms(self) -> tuple[Alarm, ...]:
+    def alarms(self) -> tuple[StoredAlarm, ...]:
         """All alarms, including cleared ones."""
         return self._store.alarms()
 
@@ -470,7 +470,7 @@ class Witness:
             return False
         return self._cosigned_at(signed.note, signed.checkpoint) > self._forgiven
 
-    def _cosigned_at(self, note: Note, checkpoint: Checkpoint) -> int:
+    def _cosigned_at(self, note: SignedNote, checkpoint: Checkpoint) -> int:
         """When this custodian cosigned the checkpoint with both its keys; 0 if it did not. Raises ``SIGNATURE``."""
         lines = [(key, line) for key in self._cosigner.keys if (line := note.signature_of(key)) is not None]
         times = [verify_signature(key, checkpoint, line) for key, line in lines]
@@ -568,7 +568,7 @@ class Witness:
 
     def _take(
         self, cosigned: SignedCheckpoint, proof: tuple[bytes, ...], reached: StoredCheckpoint, now: int
-    ) -> Witnessed:
+    ) -> Cosigners:
         """The signers of a cosigned checkpoint, after checking that it is part of this custodian's history. Raises
         ``SIGNATURE``, ``LEDGER_PROOF``."""
         checkpoint = cosigned.checkpoint

@@ -11,19 +11,19 @@ from dataclasses import dataclass
 from keyquorum_core.ceremony.destroy import CONSENT_TYPE, Consent, check_consents
 from keyquorum_core.ceremony.make import EpochCertificate, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, open_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.ceremonies.consents import OpenConsents
-from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.decide.records import EpochRow
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class OlderSeat(CeremonySeat):
+class OlderCeremonyContext(CeremonyContext):
     def open_plan(self, envelope: bytes) -> OrderedPlan:
         return open_plan(envelope, self.roster.operator_identities(), self.roster.operator_threshold)
 
-    def is_bound(self, kind: Kind) -> bool:
+    def is_bound(self, kind: CeremonyKind) -> bool:
         return False
 
     def check_terms(self, plan: CeremonyPlan) -> None:
@@ -41,10 +41,10 @@ class OlderSeat(CeremonySeat):
     def is_imported(self, certificate: EpochCertificate) -> bool:
         return True
 
-    def has_decided_keys(self, name: str) -> bool:
+    def has_committed_keys(self, name: str) -> bool:
         return True
 
-    def require_decided(self, certificate: EpochCertificate) -> None:
+    def require_committed(self, certificate: EpochCertificate) -> None:
         pass
 
     def consent(self, plan: CeremonyPlan) -> bytes:

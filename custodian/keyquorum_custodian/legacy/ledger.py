@@ -9,14 +9,14 @@ from collections.abc import Mapping, Sequence
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.compact import CompactRange
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.reader import EntryReader
 from keyquorum_custodian.ledger.vouchers import Vouchers
-from keyquorum_custodian.transitions.continuation import NewLog
+from keyquorum_custodian.transitions.continuation import SuccessorLedger
 
 
-class OlderReader(Reader):
+class OlderReader(EntryReader):
     @staticmethod
-    def require_deciding() -> None:
+    def require_committing_ledger() -> None:
         raise RefusedError(
             Reason.ROSTER,
             "this custodian's roster sets no minimum cluster version",
@@ -32,15 +32,15 @@ class OlderReader(Reader):
     def require_current(self, now: int) -> None:
         pass
 
-    def _decided_now(self) -> int:
-        return min(self.read, self._witness.decided_size) if self.decided < self.read else 0
+    def _committed_now(self) -> int:
+        return min(self.read, self._witness.committed_size) if self.decided < self.read else 0
 
     def _read(self, leaves: Sequence[bytes], contents: Sequence[bytes], tree: CompactRange) -> None:
         # Without the cluster's id, this custodian would judge a change otherwise than the others. So it stops at one.
-        Reader._read(self, leaves, (), tree)
+        EntryReader._read(self, leaves, (), tree)
 
 
-class OlderLog(NewLog):
+class OlderLog(SuccessorLedger):
     def _must_compare(self) -> bool:
         return False
 

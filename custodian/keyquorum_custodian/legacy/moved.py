@@ -20,33 +20,104 @@ MODULES: Final = {
     "keyquorum_custodian.server.services": "keyquorum_custodian.server.calls.services",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "keyquorum_custodian.backup.restore": {
+        "Restored": "keyquorum_custodian.backup.restore:RestoredCustodian",
+    },
+    "keyquorum_custodian.ceremonies.context": {
+        "CeremonySeat": "keyquorum_custodian.ceremonies.context:CeremonyContext",
+    },
+    "keyquorum_custodian.ceremonies.destroy": {
+        "Destroying": "keyquorum_custodian.ceremonies.destroy:DestroyParticipant",
+    },
+    "keyquorum_custodian.ceremonies.make": {
+        "Making": "keyquorum_custodian.ceremonies.make:MakeParticipant",
+        "Shared": "keyquorum_custodian.ceremonies.make:ShareStepAnswer",
+    },
+    "keyquorum_custodian.ceremonies.rebuild": {
+        "Rebuilding": "keyquorum_custodian.ceremonies.rebuild:RebuildParticipant",
+    },
     "keyquorum_custodian.ceremonies.steps": {
+        "Ceremonies": "keyquorum_custodian.ceremonies.steps:CeremonyParticipant",
         "SealedPart": "keyquorum_core.ceremony.parts:SealedPart",
-        "Shared": "keyquorum_custodian.ceremonies.make:Shared",
+        "Shared": "keyquorum_custodian.ceremonies.make:ShareStepAnswer",
+    },
+    "keyquorum_custodian.cli.sealing": {
+        "say_void": "keyquorum_custodian.cli.sealing:say_rejected",
     },
     "keyquorum_custodian.drills.faults": {
         "spoilt": "keyquorum_custodian.drills.faults:_spoilt",
     },
+    "keyquorum_custodian.keys.epochs": {
+        "Epochs": "keyquorum_custodian.keys.epochs:EpochsInUse",
+    },
+    "keyquorum_custodian.keys.verified": {
+        "Facts": "keyquorum_custodian.keys.verified:EpochCertificateFacts",
+    },
+    "keyquorum_custodian.keystore.database": {
+        "Group": "keyquorum_custodian.keystore.database:CommitGroup",
+    },
     "keyquorum_custodian.keystore.records": {
         "ACTIVE": "keyquorum_custodian.decide.records:ACTIVE",
         "ApprovalRow": "keyquorum_custodian.decide.records:ApprovalRow",
-        "CeremonyRow": "keyquorum_custodian.decide.records:CeremonyRow",
+        "CeremonyRow": "keyquorum_custodian.decide.records:CeremonyRecordRow",
         "DESTROYED": "keyquorum_custodian.decide.records:DESTROYED",
         "EpochRow": "keyquorum_custodian.decide.records:EpochRow",
         "RETIRED": "keyquorum_custodian.decide.records:RETIRED",
         "cannot_give": "keyquorum_custodian.decide.records:cannot_give",
     },
     "keyquorum_custodian.keystore.restore_state": {
+        "Mark": "keyquorum_custodian.keystore.restore_state:RestoreRecord",
         "Standing": "keyquorum_custodian.keystore.restore_state:RestoreState",
+        "write_mark": "keyquorum_custodian.keystore.restore_state:write_restore_record",
+    },
+    "keyquorum_custodian.keystore.sealing.record": {
+        "Scheme": "keyquorum_custodian.keystore.sealing.record:SealingScheme",
+    },
+    "keyquorum_custodian.keystore.sealing.token": {
+        "Token": "keyquorum_custodian.keystore.sealing.token:Pkcs11Token",
     },
     "keyquorum_custodian.keystore.sealing.token_seeds": {
         "INSTANCE_SIZE": "keyquorum_custodian.keystore.sealing.record:INSTANCE_SIZE",
     },
+    "keyquorum_custodian.keystore.store": {
+        "ReleaseRecord": "keyquorum_custodian.keystore.store:StoredRelease",
+    },
+    "keyquorum_custodian.ledger.copies": {
+        "LeafCopies": "keyquorum_custodian.ledger.copies:EntryCopies",
+    },
+    "keyquorum_custodian.ledger.store": {
+        "Alarm": "keyquorum_custodian.ledger.store:StoredAlarm",
+    },
+    "keyquorum_custodian.metrics": {
+        "Metrics": "keyquorum_custodian.metrics:CustodianMetrics",
+    },
+    "keyquorum_custodian.node": {
+        "Node": "keyquorum_custodian.node:CustodianNode",
+    },
     "keyquorum_custodian.offload": {
-        "Work": "keyquorum_custodian.decide.ceremonies.seat:Work",
+        "Work": "keyquorum_custodian.decide.ceremonies.seat:Offload",
+    },
+    "keyquorum_custodian.operator.quarantine": {
+        "Entry": "keyquorum_custodian.operator.quarantine:QuarantineListing",
+        "lift_offline": "keyquorum_custodian.operator.quarantine:reinstate_offline",
     },
     "keyquorum_custodian.release.leases": {
         "Lease": "keyquorum_custodian.decide.release.leases:Lease",
+    },
+    "keyquorum_custodian.release.policy": {
+        "KeptTime": "keyquorum_custodian.release.policy:RetainedTime",
+    },
+    "keyquorum_custodian.release.revocations": {
+        "Withdrawn": "keyquorum_custodian.release.revocations:CustodianRevocations",
+    },
+    "keyquorum_custodian.server.calls.collateral": {
+        "CollateralService": "keyquorum_custodian.server.calls.collateral:CollateralStoreService",
+    },
+    "keyquorum_custodian.server.calls.data_notices": {
+        "DataNoticesService": "keyquorum_custodian.server.calls.data_notices:DataNoticeStoreService",
+    },
+    "keyquorum_custodian.server.calls.description": {
+        "Description": "keyquorum_custodian.server.calls.description:CustodianDescriber",
     },
     "keyquorum_custodian.server.calls.drills": {
         "CanaryService": "keyquorum_custodian.server.calls.drills:DrillService",
@@ -61,6 +132,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_custodian.trust.approvals": {
         "APPROVED": "keyquorum_custodian.decide.ceremonies.approval:APPROVED",
         "AUTOMATIC": "keyquorum_custodian.config:AUTOMATIC",
+        "Approvals": "keyquorum_custodian.trust.approvals:AdminApprovals",
         "REJECTED": "keyquorum_custodian.decide.ceremonies.approval:REJECTED",
     },
     "keyquorum_custodian.trust.bulletins": {
@@ -68,6 +140,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "keyquorum_custodian.trust.data_notices": {
         "Dependent": "keyquorum_custodian.trust.data_notices:RegisteredOwner",
+    },
+    "keyquorum_custodian.trust.delivery": {
+        "Delivery": "keyquorum_custodian.trust.delivery:DocumentDelivery",
     },
     "keyquorum_custodian.trust.owners": {
         "Operators": "keyquorum_custodian.decide.documents:Operators",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from keyquorum_core.ceremony.plan import MAX_SKIPPED, CeremonyPlan
-from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, Kind, State
+from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, CeremonyKind, CeremonyState
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import (
     POSTPONE,
@@ -70,9 +70,9 @@ class OlderNotices(DataNotices):
         """Whether this custodian has agreed to destroy the epoch, and the others may still erase it for that reason."""
         oldest = int(self._clock()) - PLAN_LIFETIME - PLAN_SKEW
         return any(
-            row.kind is Kind.DESTROY
+            row.kind is CeremonyKind.DESTROY
             # A cancellation does not take the signed consent back.
-            and (row.cancelled_from or row.state) in (State.PROPOSED, State.ERASED)
+            and (row.cancelled_from or row.state) in (CeremonyState.PROPOSED, CeremonyState.ERASED)
             and CeremonyPlan.parse(row.plan).created_at >= oldest
             for row in self._keystore.ceremonies_of(notice.key_id, notice.epoch)
         )

@@ -16,9 +16,9 @@ from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, MAX_LISTED, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.decide.records import DESTROYED, Held
+from keyquorum_custodian.decide.records import DESTROYED, EpochWithSeeds
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keys.epochs import EpochsInUse
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 
@@ -26,7 +26,7 @@ from keyquorum_custodian.keystore.store import Keystore
 class OlderEpochs:
     """Used from the keystore's thread."""
 
-    def __init__(self, keystore: Keystore, epochs: Epochs, sources: Sources) -> None:
+    def __init__(self, keystore: Keystore, epochs: EpochsInUse, sources: Sources) -> None:
         self._keystore = keystore
         self._epochs = epochs
         self._sources = sources
@@ -84,7 +84,7 @@ class OlderEpochs:
         entered = [self._decided(topic)] if decided else self._newest(topic)
         return any(each is not None and epoch >= topic.read(each).first for each in entered)
 
-    def require_confirmed(self, epoch: Held) -> None:
+    def require_confirmed(self, epoch: EpochWithSeeds) -> None:
         """Raises ``NO_QUORUM`` for an epoch from before the ledger's say, unless it was imported as the newest."""
         if not self._sources.log.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
             return

@@ -15,7 +15,7 @@ from keyquorum_core.legacy.revocation_lists import OPERATORS_COVERED
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.trust.bulletins import Bulletins
 
 _KNOWN: Final = "older-revocations-known"
@@ -26,7 +26,13 @@ class OlderList:
     """``served_before``: this custodian had the same keys before the ledger decided. Methods can raise ``STORAGE``."""
 
     def __init__(
-        self, changes: Changes, bulletins: Bulletins, keystore: Keystore, restore: RestoreState, *, served_before: bool
+        self,
+        changes: LedgerChanges,
+        bulletins: Bulletins,
+        keystore: Keystore,
+        restore: RestoreState,
+        *,
+        served_before: bool,
     ) -> None:
         self._changes = changes
         self._bulletins = bulletins

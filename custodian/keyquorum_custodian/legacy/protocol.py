@@ -12,37 +12,37 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.backup.rejoin import Restoration
 from keyquorum_custodian.ceremonies.consents import OpenConsents
-from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.decide.owners.members import require_listed, require_member
 from keyquorum_custodian.decide.release.slots import check_slots
 from keyquorum_custodian.decide.views import View
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.reader import EntryReader
 from keyquorum_custodian.ledger.vouchers import Vouchers
-from keyquorum_custodian.legacy.ceremonies import OlderConsents, OlderSeat
+from keyquorum_custodian.legacy.ceremonies import OlderCeremonyContext, OlderConsents
 from keyquorum_custodian.legacy.ledger import OlderLog, OlderReader, OlderVouchers
 from keyquorum_custodian.legacy.notices import OlderNotices
 from keyquorum_custodian.legacy.revoking import OlderRevoking, Revoking
 from keyquorum_custodian.legacy.trust import OlderAddedOwners, OlderBulletins, OlderRestoration, refuse_slots
-from keyquorum_custodian.transitions.continuation import NewLog
-from keyquorum_custodian.transitions.decisions import Decisions
+from keyquorum_custodian.transitions.continuation import SuccessorLedger
+from keyquorum_custodian.transitions.decisions import LedgerCommits
 from keyquorum_custodian.transitions.rosters import keep_handover
 from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.data_notices import DataNotices
 
 
-class Protocol(NamedTuple):
+class CustodianProtocol(NamedTuple):
     """The parts that differ. The defaults are today's."""
 
     bulletins: type[Bulletins] = Bulletins
     vouchers: type[Vouchers] = Vouchers
-    reader: type[Reader] = Reader
-    new_log: type[NewLog] = NewLog
-    decisions: type[Decisions] | None = Decisions
+    reader: type[EntryReader] = EntryReader
+    new_log: type[SuccessorLedger] = SuccessorLedger
+    decisions: type[LedgerCommits] | None = LedgerCommits
     added_owners: type[AddedOwners] = AddedOwners
     revoking: type[Revoking] = Revoking
-    seat: type[CeremonySeat] = CeremonySeat
+    seat: type[CeremonyContext] = CeremonyContext
     consents: type[OpenConsents] = OpenConsents
     notices: type[DataNotices] = DataNotices
     restoration: type[Restoration] = Restoration
@@ -52,7 +52,7 @@ class Protocol(NamedTuple):
     keep_handover: Callable[[Keystore, Roster, Identity, Identity, int], None] = keep_handover
 
 
-_OLDER: Final = Protocol(
+_OLDER: Final = CustodianProtocol(
     bulletins=OlderBulletins,
     vouchers=OlderVouchers,
     reader=OlderReader,
@@ -60,7 +60,7 @@ _OLDER: Final = Protocol(
     decisions=None,
     added_owners=OlderAddedOwners,
     revoking=OlderRevoking,
-    seat=OlderSeat,
+    seat=OlderCeremonyContext,
     consents=OlderConsents,
     notices=OlderNotices,
     restoration=OlderRestoration,
@@ -70,5 +70,5 @@ _OLDER: Final = Protocol(
 )
 
 
-def protocol_of(roster: Roster) -> Protocol:
-    return Protocol() if roster.cluster_id else _OLDER
+def protocol_of(roster: Roster) -> CustodianProtocol:
+    return CustodianProtocol() if roster.cluster_id else _OLDER

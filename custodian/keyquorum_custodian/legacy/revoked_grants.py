@@ -17,10 +17,10 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked, revoked_at
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.times import moment
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 
 _MAX_REVOKED: Final = 100_000  # for each owner
 _ADD: Final = "INSERT OR IGNORE INTO revoked_grants VALUES (?, ?, ?)"
@@ -30,7 +30,7 @@ _FIND: Final = "SELECT stored_at FROM revoked_grants WHERE owner = ? AND grant_i
 class RevokedGrants:
     """The list in the keystore. It begins at ``now`` if there is none yet."""
 
-    def __init__(self, keystore: Keystore, control: Control, now: int) -> None:
+    def __init__(self, keystore: Keystore, control: NameControl, now: int) -> None:
         self._keystore = keystore
         self._control = control
         if not keystore.select(_FIND, "", ""):
@@ -52,7 +52,7 @@ class RevokedGrants:
         return revocation
 
     def offers(
-        self, changes: Changes, custodian: str, identity: Identity, now: int, operators_covered: bool = False
+        self, changes: LedgerChanges, custodian: str, identity: Identity, now: int, operators_covered: bool = False
     ) -> list[bytes]:
         """The signed part of this list that the ledger lacks. A cluster that never had older releases needs none."""
         roster = changes.roster

@@ -9,7 +9,7 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
-from keyquorum_custodian.release.revocations import Withdrawn
+from keyquorum_custodian.release.revocations import CustodianRevocations
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,7 +17,7 @@ class Revoking:
     """Under a roster with an oldest release."""
 
     grants: RevokedGrants
-    withdrawn: Withdrawn
+    withdrawn: CustodianRevocations
     checks: Checks
 
     def require_relayed(self) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_custodian.backup.rejoin import Restoration
-from keyquorum_custodian.decide.documents import Source, Versions
-from keyquorum_custodian.keystore.restore_state import Mark
+from keyquorum_custodian.decide.documents import DocumentSource, Versions
+from keyquorum_custodian.keystore.restore_state import RestoreRecord
 from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.bulletins import Bulletins
 
@@ -19,7 +19,7 @@ def refuse_slots(*_: object, with_data: bool) -> None:
 
 
 class OlderBulletins(Bulletins):
-    def _note_source(self, versions: Versions, new: Bulletin, source: Source, *, early: bool) -> None:
+    def _note_source(self, versions: Versions, new: Bulletin, source: DocumentSource, *, early: bool) -> None:
         """The coordinator can bring a document too, so none counts as the admin's after the upgrade."""
 
 
@@ -37,8 +37,8 @@ class OlderRestoration(Restoration):
     def _joint_return(self) -> None:
         """Each restored custodian returns by itself."""
 
-    def _take_documents(self, mark: Mark, documents: Iterable[bytes]) -> None:
-        self._accept(documents, Source.PIN)
+    def _take_documents(self, mark: RestoreRecord, documents: Iterable[bytes]) -> None:
+        self._accept(documents, DocumentSource.PIN)
 
     def _outside_ledger(self, subject: str) -> dict[str, tuple[int, str]]:
         # A custodian of an older release would wait for kinds that it never takes.

@@ -6,7 +6,7 @@
 """
 
 from keyquorum_custodian.node.folder import load_roster
-from keyquorum_custodian.node.running import Node, assemble, open_node
+from keyquorum_custodian.node.running import CustodianNode, assemble, open_node
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS
 
-__all__ = ["BULLETIN_KINDS", "Node", "assemble", "load_roster", "open_node"]
+__all__ = ["BULLETIN_KINDS", "CustodianNode", "assemble", "load_roster", "open_node"]

@@ -20,8 +20,8 @@ from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.rivals import require_no_decided_rival
-from keyquorum_custodian.legacy.protocol import Protocol, protocol_of
+from keyquorum_custodian.ledger.rivals import require_no_committed_rival
+from keyquorum_custodian.legacy.protocol import CustodianProtocol, protocol_of
 from keyquorum_custodian.renewal import prefix_for, take_over
 from keyquorum_custodian.tls_files import load_tls
 from keyquorum_custodian.trust.owners import load_operators
@@ -30,11 +30,11 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class CheckedFolder:
     """The roster in use, its protocol, and this custodian's keys in it."""
 
     roster: Roster
-    protocol: Protocol
+    protocol: CustodianProtocol
     identity: Identity
     recipient: RecipientKey = field(repr=False)
     cosigner: Cosigner = field(repr=False)
@@ -48,7 +48,7 @@ def load_roster(config: CustodianConfig, now: int) -> tuple[Roster, bytes]:
     return open_roster(envelope, operators.identities, operators.threshold, now, cluster=config.cluster), envelope
 
 
-def check_folder(config: CustodianConfig, store: Keystore, now: int) -> Checked:
+def check_folder(config: CustodianConfig, store: Keystore, now: int) -> CheckedFolder:
     """Also stores the roster as the one in use, and switches to renewed keys that it names."""
     roster, envelope = load_roster(config, now)
     config.require_operators(roster)
@@ -79,7 +79,7 @@ def check_folder(config: CustodianConfig, store: Keystore, now: int) -> Checked:
     if prefix:
         protocol.keep_handover(store, roster, store.identity(), identity, now)
     take_over(config, store, entry)
-    return Checked(roster, protocol, identity, recipient, cosigner, tls_identity)
+    return CheckedFolder(roster, protocol, identity, recipient, cosigner, tls_identity)
 
 
 def _accept_roster(config: CustodianConfig, roster: Roster, envelope: bytes, store: Keystore) -> None:
@@ -109,5 +109,5 @@ def _accept_roster(config: CustodianConfig, roster: Roster, envelope: bytes, sto
         if not parts or path.exists():  # it has signatures that roster.json lacks: those of operators who left
             parts.append(read_bytes(path, f"version {number} of the roster", 16 << 20))
         current = open_successor(merge(parts, "roster", max_bytes=2 * MAX_ROSTER), current)
-        require_no_decided_rival(store, current)
+        require_no_committed_rival(store, current)
         store.keep_roster(current.digest, current.version, current.payload())

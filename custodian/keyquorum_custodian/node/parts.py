@@ -15,33 +15,33 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import log_name
-from keyquorum_core.policy.facts import QuorumFacts, Seat
+from keyquorum_core.policy.facts import DecidingRole, QuorumFacts
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.backup.rejoin import Restoration
 from keyquorum_custodian.canary import Canary
-from keyquorum_custodian.ceremonies.following import Following
-from keyquorum_custodian.ceremonies.steps import Ceremonies
+from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.steps import CeremonyParticipant
 from keyquorum_custodian.config import CustodianConfig
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.members import require_member, require_not_removed
 from keyquorum_custodian.decide.owners.team_members import TeamMembers
-from keyquorum_custodian.decide.owners.vouching import Vouching
+from keyquorum_custodian.decide.owners.vouching import TransferVouching
 from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.decide.release.data_sets import DataSets
-from keyquorum_custodian.decide.release.delegates import Delegates
-from keyquorum_custodian.decide.release.own import Own
+from keyquorum_custodian.decide.release.delegates import DelegateChecks
+from keyquorum_custodian.decide.release.own import CustodianState
 from keyquorum_custodian.decide.release.policy import policy_kinds
 from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.decide.release.rights import Rights
 from keyquorum_custodian.decide.views import Sources, View
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.keys.data_epochs import DataEpochs
+from keyquorum_custodian.keys.data_epochs import DataEpochFinder
 from keyquorum_custodian.keys.epochs import open_epochs
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.ledger.store import Alarm, LedgerStore
+from keyquorum_custodian.ledger.changes import LedgerChanges
+from keyquorum_custodian.ledger.store import LedgerStore, StoredAlarm
 from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
@@ -53,22 +53,22 @@ from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.gate import Gate
 from keyquorum_custodian.release.job_starts import JobStarts
 from keyquorum_custodian.release.leases import Leases
-from keyquorum_custodian.release.policy import POLICY_KINDS, CustodianPolicy, KeptTime
+from keyquorum_custodian.release.policy import POLICY_KINDS, CustodianPolicy, RetainedTime
 from keyquorum_custodian.release.quarantine import Quarantine, QuarantineEntry
-from keyquorum_custodian.release.revocations import Withdrawn
+from keyquorum_custodian.release.revocations import CustodianRevocations
 from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
-from keyquorum_custodian.transitions.confirmations import Confirmations
-from keyquorum_custodian.transitions.decisions import Decisions
+from keyquorum_custodian.transitions.confirmations import CommitDeclarations
+from keyquorum_custodian.transitions.decisions import LedgerCommits
 from keyquorum_custodian.transitions.rosters import Rosters
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_custodian.trust.data_notices import needing, release_in_words
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ineffective_entries import IneffectiveEntries
-from keyquorum_custodian.trust.issuer_keys import KeptIssuerKeys
+from keyquorum_custodian.trust.issuer_keys import RetainedIssuerKeys
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
@@ -76,7 +76,7 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 
 
-class Parts:
+class CustodianParts:
     """Each step uses only the parts of the steps before it. ``started_at`` is in unix seconds."""
 
     def __init__(self, config: CustodianConfig, store: Keystore, clock: Callable[[], float]) -> None:
@@ -106,8 +106,8 @@ class Parts:
 
     def _open_documents(self) -> None:
         config = self.config
-        self.policy_seat = Seat("custodian", config.id, config.jurisdiction)
-        self.steady = KeptTime(self.clock, self.keystore)
+        self.policy_decision_point = DecidingRole("custodian", config.id, config.jurisdiction)
+        self.steady = RetainedTime(self.clock, self.keystore)
         self.bulletins = self._open_bulletins()
 
     def _open_bulletins(self) -> Bulletins:
@@ -123,12 +123,12 @@ class Parts:
         def in_ledger(kind: str) -> str:
             if roster.log_key is None:
                 return ""
-            newest = Changes(self.keystore, log_name(roster.log_key), roster.cluster_id).newest(Topic(kind))
+            newest = LedgerChanges(self.keystore, log_name(roster.log_key), roster.cluster_id).newest(Topic(kind))
             return "" if newest is None else newest.digest
 
         return self.protocol.bulletins(
             config.path(config.bulletins),
-            (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, ISSUERS, *policy_kinds(self.policy_seat)),
+            (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, ISSUERS, *policy_kinds(self.policy_decision_point)),
             cluster=config.cluster,
             cluster_id=roster.cluster_id,
             in_ledger=in_ledger,
@@ -164,8 +164,8 @@ class Parts:
         self.reader = self.protocol.reader(self.keystore, self.witness, roster.cluster_id, self.clock)
         self.changes = self.reader.changes
         self.changes.installed = roster
-        self.approvals = Approvals(self.keystore, (), self.clock)
-        self.decisions: Decisions | None = None
+        self.approvals = AdminApprovals(self.keystore, (), self.clock)
+        self.decisions: LedgerCommits | None = None
         new_log = self.protocol.new_log(self.keystore, self.changes, self.approvals, self.clock)
         if self.protocol.decisions is not None and self.witness.vouchers is not None:
             self.reader.transitions = self.decisions = self.protocol.decisions(
@@ -179,13 +179,13 @@ class Parts:
                 approvals=self.approvals,
                 clock=self.clock,
             )
-            self.changes.offers.append(Confirmations(roster, self.changes, self.identity, self.clock).offers)
+            self.changes.offers.append(CommitDeclarations(roster, self.changes, self.identity, self.clock).offers)
 
     def _open_views(self) -> None:
         self.sources = Sources(self.changes, self.bulletins, self.roster)
         quorum = QuorumFacts.of(self.roster.quorum_of())
-        self.policy = CustodianPolicy(self.policy_seat, quorum, self.sources, self.bulletins, self.steady)
-        self.ineffective_entries = IneffectiveEntries(self.bulletins, self.policy_seat)
+        self.policy = CustodianPolicy(self.policy_decision_point, quorum, self.sources, self.bulletins, self.steady)
+        self.ineffective_entries = IneffectiveEntries(self.bulletins, self.policy_decision_point)
 
     def _open_workers(self) -> None:
         config = self.config
@@ -206,17 +206,19 @@ class Parts:
         self.leases = Leases(store, self.appraisals, self.quarantine)
         has_served = served_before(store, self.roster, config.id)
         self.older_list = OlderList(self.changes, self.bulletins, store, self.restore_state, served_before=has_served)
-        self.withdrawn = Withdrawn(self.sources, self.bulletins, self.leases, store, self.older_list.require_known)
+        self.withdrawn = CustodianRevocations(
+            self.sources, self.bulletins, self.leases, store, self.older_list.require_known
+        )
 
     def _open_owners(self) -> None:
-        self.issuer_keys = KeptIssuerKeys(
+        self.issuer_keys = RetainedIssuerKeys(
             self.config.path(self.config.bulletins) / "issuer-keys", self.sources, self.clock
         )
         self.requests = RequestIdentities(self.config.directory)
         self.owners = self._owners(require_member)
         self.awaited_owners = AwaitedOwners(self.bulletins, self.owners, JoiningStore(self.config.directory))
         self.changes.held_back.append(self.awaited_owners.held_back)
-        self.control = Control(self.owners, self.sources)
+        self.control = NameControl(self.owners, self.sources)
         latest_date = partial(_latest_date, self.keystore, self.clock)
         self.added_owners = self.protocol.added_owners(
             self.config, self.owners, self.control, self.changes, latest_date
@@ -238,7 +240,7 @@ class Parts:
         me = self.config.id
         store = self.keystore
         self.older_epochs = OlderEpochs(store, self.epochs, self.sources)
-        own = Own(
+        own = CustodianState(
             id=me,
             epochs=self.epochs,
             restored=self.restore_state,
@@ -253,11 +255,11 @@ class Parts:
         )
         self.revoked_grants = RevokedGrants(store, self.control, int(self.clock()))
         rights = Rights(self.control, self.revoked_grants)
-        data_epochs = DataEpochs(me, self.epochs, self.restore_state, self.changes, self.sources)
+        data_epochs = DataEpochFinder(me, self.epochs, self.restore_state, self.changes, self.sources)
         checks = Checks(
             own=own,
             control=self.control,
-            delegates=Delegates(me, self.control, cache(store.recipient), self.issuer_keys.of),
+            delegates=DelegateChecks(me, self.control, cache(store.recipient), self.issuer_keys.of),
             starts=JobStarts(store, self.epochs, self.witness, self.changes),
             leases=self.leases,
             policy=self.policy,
@@ -283,7 +285,7 @@ class Parts:
         self.waiting = waiting = WaitingPeriods(
             self.keystore, self.reader, self.sources, self.steady, self.config.waiting_period, self.gate.require_roster
         )
-        self.vouching = Vouching(self.control, self.requests, self.withdrawn.current)
+        self.vouching = TransferVouching(self.control, self.requests, self.withdrawn.current)
         waiting.to_begin[transfers.KIND] = self.vouching.check_begin
         waiting.to_continue[transfers.KIND] = self.vouching.check_continue
         waiting.to_end[transfers.KIND] = self.vouching.check_end
@@ -320,12 +322,12 @@ class Parts:
             require_roster=self.gate.require_roster,
             require_policy=self.gate.checks.require_policy,
         )
-        self.ceremonies = Ceremonies(self.seat, self.policy, self.config.auto_approve)
+        self.ceremonies = CeremonyParticipant(self.seat, self.policy, self.config.auto_approve)
         self.consents = self.protocol.consents(self.seat)
         self.changes.offers.append(self.consents.offers)
 
     def _open_notices(self) -> None:
-        of_signers = Control(self._owners(self.protocol.require_notifier), self.sources)
+        of_signers = NameControl(self._owners(self.protocol.require_notifier), self.sources)
         self.data_notices = self.protocol.notices(
             self.keystore,
             of_signers,
@@ -337,7 +339,7 @@ class Parts:
             clock=self.clock,
         )
         self.waiting.signer[Notice.KIND] = self.data_notices.known_signer
-        self.changes.listeners.append(Following(self.seat, self.data_notices.keep_entered, self.reader.trusts_log))
+        self.changes.listeners.append(LedgerEffects(self.seat, self.data_notices.keep_entered, self.reader.trusts_log))
 
     def _restoration(self) -> Restoration:
         return self.protocol.restoration(
@@ -371,7 +373,7 @@ def _latest_date(store: Keystore, clock: Callable[[], float]) -> int:
     return max([now, *(CeremonyPlan.parse(row.plan).created_at for row in store.ceremonies(since=now - PLAN_SKEW))])
 
 
-def _say(alarm: Alarm) -> None:
+def _say(alarm: StoredAlarm) -> None:
     logger().error("LEDGER ALARM: releases stop", alarm=alarm.number, kind=alarm.kind)
 
 

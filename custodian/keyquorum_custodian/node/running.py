@@ -15,7 +15,7 @@ from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import leftover_warnings
-from keyquorum_custodian.node.parts import Parts
+from keyquorum_custodian.node.parts import CustodianParts
 from keyquorum_custodian.renewal import prepared
 from keyquorum_custodian.tls_files import make_offer, tls_warnings
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS
@@ -29,24 +29,24 @@ def open_node(
     *,
     clock: Callable[[], float] = time.time,
     keystore: type[Keystore] = Keystore,
-) -> Node:
+) -> CustodianNode:
     """Open a custodian's folder. ``secret`` opens its keystore. Raises the error of the check that failed, after
     closing the keystore."""
     config = load_config(directory)
     return assemble(config, keystore.open(config.keystore, secret, module=config.pkcs11_module), clock)
 
 
-def assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], float]) -> Node:
+def assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], float]) -> CustodianNode:
     """Build the custodian from its open keystore. Raises the errors of :func:`open_node`, after closing the
     keystore."""
     try:
-        return Node(config, store, clock)
+        return CustodianNode(config, store, clock)
     except BaseException:
         store.close()
         raise
 
 
-class Node(Parts):
+class CustodianNode(CustodianParts):
     """A custodian ready to serve. ``releases`` and ``refusals`` count since ``started_at``."""
 
     releases = 0
@@ -100,7 +100,7 @@ class Node(Parts):
         self.keystore.close()
 
 
-def _warnings_of(node: Node) -> list[str]:
+def _warnings_of(node: CustodianNode) -> list[str]:
     out = _of_reference_values(node) + _of_restore(node) + _of_keystore(node) + _of_witness(node)
     out += node.ledger_warnings() + node.policy.warnings() + list(node.ineffective_entries.sentences())
     if node.quarantine.in_force:
@@ -132,7 +132,7 @@ def _warnings_of(node: Node) -> list[str]:
     return out + node.bulletins.warnings() + node.ledger_documents.warnings() + node.collateral.warnings()
 
 
-def _of_reference_values(node: Node) -> list[str]:
+def _of_reference_values(node: CustodianNode) -> list[str]:
     out: list[str] = []
     if node.trusts_development:
         out.append(
@@ -149,7 +149,7 @@ def _of_reference_values(node: Node) -> list[str]:
     return out
 
 
-def _of_restore(node: Node) -> list[str]:
+def _of_restore(node: CustodianNode) -> list[str]:
     out: list[str] = []
     if node.restore_state.restored:
         out.append(
@@ -171,7 +171,7 @@ def _of_restore(node: Node) -> list[str]:
     return out
 
 
-def _of_keystore(node: Node) -> list[str]:
+def _of_keystore(node: CustodianNode) -> list[str]:
     out: list[str] = []
     out += backup_warnings(node.keystore, node.epochs.canaries())
     if node.keystore.token_seeds is not None:
@@ -180,7 +180,7 @@ def _of_keystore(node: Node) -> list[str]:
     return out
 
 
-def _of_witness(node: Node) -> list[str]:
+def _of_witness(node: CustodianNode) -> list[str]:
     out: list[str] = []
     out += [
         f"LEDGER ALARM {alarm.number}: proof of a {alarm.kind}. This custodian releases nothing until an operator"

@@ -12,9 +12,9 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.recovery.answer import Seeds, Share, write_answer
+from keyquorum_core.recovery.answer import EpochSeeds, RecoveryShare, write_answer
 from keyquorum_core.recovery.items import Item, SealedKey
-from keyquorum_core.recovery.request import Request
+from keyquorum_core.recovery.request import RecoveryRequest
 from keyquorum_custodian.operator.backup_files import opened, verify
 from keyquorum_custodian.operator.backup_owners import BackupOwners, backup_owners
 
@@ -25,16 +25,18 @@ _Place = tuple[str, int]
 class Draft:
     """An answer that waits for the admin. ``shares`` has a share, or why it is refused, for each item."""
 
-    request: Request
+    request: RecoveryRequest
     statement: BackupStatement
     knows_owner: bool
     has_changes: bool
-    shares: tuple[Share | str, ...] = field(repr=False)
+    shares: tuple[RecoveryShare | str, ...] = field(repr=False)
 
     def given(self) -> Counter[tuple[str, int, str]]:
         """The number of shares by key, epoch and kind of item."""
         pairs = zip(self.request.items, self.shares, strict=True)
-        return Counter((item.key_id, item.epoch, item.NAME) for item, share in pairs if isinstance(share, Share))
+        return Counter(
+            (item.key_id, item.epoch, item.NAME) for item, share in pairs if isinstance(share, RecoveryShare)
+        )
 
     def refused(self) -> Counter[str]:
         """The number of refused items by reason."""
@@ -53,7 +55,7 @@ class Draft:
         )
 
 
-def draft_answer(backup: Path, recipient: RecipientKey, request: Request) -> Draft:
+def draft_answer(backup: Path, recipient: RecipientKey, request: RecoveryRequest) -> Draft:
     """Raises the errors of :func:`verify` and :meth:`BackupOwners.admit`, and those of an item if all are refused."""
     checked = verify(backup, recipient, None)
     statement = checked.statement
@@ -61,7 +63,7 @@ def draft_answer(backup: Path, recipient: RecipientKey, request: Request) -> Dra
         epochs = _Epochs(statement, {(item.key_id, item.epoch) for item in request.items})
         epochs.read(backup, recipient, owners)
         knows_owner = owners.admit(request.cover)
-        shares: list[Share | str] = []
+        shares: list[RecoveryShare | str] = []
         errors = []
         for item in request.items:
             try:
@@ -83,7 +85,7 @@ class _Epochs:
         self._statement = statement
         self._listed = {(epoch.key_id, epoch.epoch): epoch for epoch in statement.epochs}
         self._wanted = wanted
-        self._held: dict[_Place, tuple[EpochCertificate, Seeds]] = {}
+        self._held: dict[_Place, tuple[EpochCertificate, EpochSeeds]] = {}
 
     def read(self, backup: Path, recipient: RecipientKey, owners: BackupOwners) -> None:
         """Reads the backup again, and gives ``owners`` its records."""
@@ -103,9 +105,9 @@ class _Epochs:
         if reader.statement != self._statement:
             raise RefusedError(Reason.DIGEST, f"{backup} was exchanged while it was read")
         for place, certificate in certificates.items():
-            self._held[place] = certificate, Seeds(seeds[place], certificate.plan.quorum, certificate.plan.suite)
+            self._held[place] = certificate, EpochSeeds(seeds[place], certificate.plan.quorum, certificate.plan.suite)
 
-    def of(self, item: Item) -> tuple[EpochCertificate, Seeds]:
+    def of(self, item: Item) -> tuple[EpochCertificate, EpochSeeds]:
         """Raises ``UNKNOWN_KEY`` for another cluster's item, and ``EPOCH`` or ``KEY_STATE`` without its seeds."""
         if isinstance(item, SealedKey) and (cluster := item.header.description.cluster) != self._statement.cluster:
             raise RefusedError(Reason.UNKNOWN_KEY, f"this is sealed to the cluster {cluster}")

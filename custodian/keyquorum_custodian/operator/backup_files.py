@@ -15,7 +15,7 @@ from typing import BinaryIO, Final
 
 import grpc.aio
 
-from keyquorum_core.backup.checks import BackupCheck, Checked
+from keyquorum_core.backup.checks import BackupCheck, CheckedBackup
 from keyquorum_core.backup.file import BackupReader, BackupStatement, fingerprint, open_statement
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey, check_public
@@ -168,7 +168,7 @@ def opened(path: Path) -> Iterator[BinaryIO]:
         yield file
 
 
-def verify(path: Path, recipient: RecipientKey, operators: Operators | None) -> Checked:
+def verify(path: Path, recipient: RecipientKey, operators: Operators | None) -> CheckedBackup:
     """Check everything in a backup without writing anything. With ``operators``, this includes their signatures on the
     roster. Raises the errors of :class:`BackupReader` and :class:`BackupCheck`."""
     with opened(path) as source:

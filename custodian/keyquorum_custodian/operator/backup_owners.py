@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from keyquorum_core.backup.records import Record
+from keyquorum_core.backup.records import BackupBodyRecord
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.delegations import SUBMIT, Delegations, delegations_topic, not_a_sealer
 from keyquorum_core.changes.topics import Topic
@@ -24,7 +24,7 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.operators.roster import Roster
@@ -33,7 +33,7 @@ from keyquorum_core.recovery.request import Cover
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations
 from keyquorum_custodian.backup.create import OWNER, REQUEST
 from keyquorum_custodian.config import REQUESTS, CustodianConfig
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.holders import listings, possible_entries
 from keyquorum_custodian.decide.owners.name_keys import NameKeys
 from keyquorum_custodian.decide.records import require_not_erased
@@ -41,9 +41,9 @@ from keyquorum_custodian.decide.release.checks import require_kind_of_key
 from keyquorum_custodian.decide.release.data_sets import require_authentic
 from keyquorum_custodian.decide.release.slots import CipherName, require_allowed_epoch
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.keys.verified import Facts
+from keyquorum_custodian.keys.verified import EpochCertificateFacts
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
@@ -73,9 +73,9 @@ class BackupOwners:
         for folder in self._folders.values():
             folder.mkdir()
         self._store = store
-        self._changes = Changes(store, "backup", roster.cluster_id)
+        self._changes = LedgerChanges(store, "backup", roster.cluster_id)
         self._documents: dict[str, Bulletin] = {}
-        self._change: Record | None = None
+        self._change: BackupBodyRecord | None = None
         self._requests = RequestIdentities(config.directory)
         self._owners = Owners(self._folders[OWNER], self._require_listed, self._require_not_removed)
         protocol = protocol_of(roster)
@@ -83,14 +83,14 @@ class BackupOwners:
             config.directory, (), cluster="", operators={}, threshold=1, keystore=store, clock=int
         )
         self._sources = Sources(self._changes, no_documents, roster)
-        self._control = Control(self._owners, self._sources)
+        self._control = NameControl(self._owners, self._sources)
         self._added = protocol.added_owners(config, self._owners, self._control, self._changes, lambda: 0)
         self._revocations = NOTHING
         self._is_known = True
         self.has_changes = False
         """Whether the backup has the ledger's changes. Those of release 0.3 and before do not."""
 
-    def take(self, record: Record) -> None:
+    def take(self, record: BackupBodyRecord) -> None:
         """Takes the next record of the backup."""
         match record.kind:
             case "file":
@@ -133,7 +133,7 @@ class BackupOwners:
         Raises ``REVOKED``, ``UNKNOWN_OWNER``, ``DELEGATION``, ``POLICY``, ``CANARY``, ``EPOCH`` and ``KEY_STATE``.
         """
         self._sources.views().require(lambda view: require_not_erased(view, item.key_id, item.epoch))
-        epoch = Facts.of(certificate, {})
+        epoch = EpochCertificateFacts.of(certificate, {})
         if self._is_known:
             require_kind_of_key(self._control, cover.owner, epoch)
         if isinstance(item, JobKey):
@@ -147,7 +147,7 @@ class BackupOwners:
         elif self._is_known:
             self._require_named_key(cover, item, epoch, was_absent=custodian in certificate.absent)
 
-    def _require_header(self, cover: Cover, header: DataSetHeader, epoch: Facts) -> None:
+    def _require_header(self, cover: Cover, header: DataSetHeader, epoch: EpochCertificateFacts) -> None:
         about = header.description
         _require_same_name(cover, about.owner)
         if about.layout == "job" or not self._is_known:
@@ -170,7 +170,9 @@ class BackupOwners:
             for delegation in Delegations.of(listed.content).delegations
         )
 
-    def _require_named_key(self, cover: Cover, item: NamedKey | SlotItem, epoch: Facts, *, was_absent: bool) -> None:
+    def _require_named_key(
+        self, cover: Cover, item: NamedKey | SlotItem, epoch: EpochCertificateFacts, *, was_absent: bool
+    ) -> None:
         self._control.require(
             lambda names: NameKeys(names, self._requests, self._added).require(
                 cover.owner, epoch, was_absent=was_absent
@@ -188,12 +190,12 @@ class BackupOwners:
                     raise MalformedError(Reason.MALFORMED, "invalid file name in the backup", actual=ascii(name[:80]))
                 (self._folders[prefix] / file).write_bytes(data)
 
-    def _apply(self, change: Record, content: bytes) -> None:
+    def _apply(self, change: BackupBodyRecord, content: bytes) -> None:
         position = change.number("position")
         with self._store.transaction(durable=False):
-            self._changes.apply(position, Change.parse(change.data), content)
+            self._changes.apply(position, ChangeEntry.parse(change.data), content)
         if change.number("decided"):
-            self._changes.decided_size = position + 1
+            self._changes.committed_size = position + 1
         self.has_changes = True
 
     def _knows(self, name: str) -> bool:

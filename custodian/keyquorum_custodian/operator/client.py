@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc.aio
 
-from keyquorum_core.ceremony.states import FINAL, REBUILDING, State
+from keyquorum_core.ceremony.states import FINAL, REBUILDING, CeremonyState
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.times import duration, iso
 from keyquorum_custodian.config import load_config
@@ -216,7 +216,9 @@ async def fetch_status(directory: Path, timeout: float = 5.0) -> dict[str, Any]:
         "stale": [
             {"key_id": each.key_id, "epoch": each.epoch}
             for each in found.ceremonies
-            if each.kind in REBUILDING and each.state in (State.PENDING, State.PROPOSED) and each.about_me
+            if each.kind in REBUILDING
+            and each.state in (CeremonyState.PENDING, CeremonyState.PROPOSED)
+            and each.about_me
         ],
         "accused": [
             {"ceremony_id": each.ceremony_id, "custodian": each.custodian, "what": each.what} for each in found.accused

@@ -19,7 +19,7 @@ from keyquorum_core.operators.bulletin import (
     verify_bulletin,
 )
 from keyquorum_core.operators.roster import peek_roster
-from keyquorum_core.policy.facts import Seat
+from keyquorum_core.policy.facts import DecidingRole
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.config import load_config
@@ -38,7 +38,7 @@ def leave_document(directory: Path, envelope: bytes) -> Bulletin:
     locked keystore knows whether the custodian has accepted a later one.
     """
     config = load_config(directory)
-    policies = {kind.name: kind for kind in policy_kinds(Seat("custodian", config.id, config.jurisdiction))}
+    policies = {kind.name: kind for kind in policy_kinds(DecidingRole("custodian", config.id, config.jurisdiction))}
     kinds: dict[str, BulletinKind[object]] = {
         kind.name: kind for kind in (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, ISSUERS, *policies.values())
     }

@@ -19,7 +19,7 @@ _TIMEOUT = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class QuarantineListing:
     """A quarantine entry as the operator sees it. ``lifted_at`` is 0 while it is in force."""
 
     number: int
@@ -48,7 +48,7 @@ class Entry:
         }
 
 
-async def fetch(directory: Path, *, evidence: bool = False) -> list[Entry]:
+async def fetch(directory: Path, *, evidence: bool = False) -> list[QuarantineListing]:
     """The entries of the running custodian of ``directory``, oldest first. Raises ``UNAVAILABLE`` if it does not
     answer."""
     async with admin_stub(directory) as stub:
@@ -56,14 +56,14 @@ async def fetch(directory: Path, *, evidence: bool = False) -> list[Entry]:
         return await _all(stub, first, evidence=evidence)
 
 
-async def lift(directory: Path, number: int, why: str) -> list[Entry]:
+async def lift(directory: Path, number: int, why: str) -> list[QuarantineListing]:
     """Lift an entry in the running custodian. Raises ``NOT_FOUND``, ``MALFORMED`` and ``UNAVAILABLE``."""
     async with admin_stub(directory) as stub:
         request = pb.LiftQuarantineRequest(number=max(0, number), why=why)
         return await _all(stub, await stub.LiftQuarantine(request, timeout=_TIMEOUT))
 
 
-async def _all(stub: Any, answer: pb.ListQuarantineResponse, *, evidence: bool = False) -> list[Entry]:
+async def _all(stub: Any, answer: pb.ListQuarantineResponse, *, evidence: bool = False) -> list[QuarantineListing]:
     """The entries of this answer, and those that did not fit into it."""
     entries = _told(answer)
     while answer.more:
@@ -73,7 +73,7 @@ async def _all(stub: Any, answer: pb.ListQuarantineResponse, *, evidence: bool =
     return entries
 
 
-def read_offline(directory: Path, passphrase: str) -> list[Entry]:
+def read_offline(directory: Path, passphrase: str) -> list[QuarantineListing]:
     """The entries of a stopped custodian, from its keystore. Raises the errors of :meth:`Keystore.open`."""
     keystore = open_keystore(load_config(directory), passphrase)
     try:
@@ -82,7 +82,7 @@ def read_offline(directory: Path, passphrase: str) -> list[Entry]:
         keystore.close()
 
 
-def lift_offline(directory: Path, passphrase: str, number: int, why: str, now: int) -> list[Entry]:
+def reinstate_offline(directory: Path, passphrase: str, number: int, why: str, now: int) -> list[QuarantineListing]:
     """Lift an entry in the keystore of a stopped custodian."""
     keystore = open_keystore(load_config(directory), passphrase)
     try:
@@ -93,9 +93,9 @@ def lift_offline(directory: Path, passphrase: str, number: int, why: str, now: i
         keystore.close()
 
 
-def _stored(quarantine: Quarantine) -> list[Entry]:
+def _stored(quarantine: Quarantine) -> list[QuarantineListing]:
     return [
-        Entry(
+        QuarantineListing(
             each.number,
             each.subjects,
             each.reason,
@@ -111,9 +111,9 @@ def _stored(quarantine: Quarantine) -> list[Entry]:
     ]
 
 
-def _told(answer: pb.ListQuarantineResponse) -> list[Entry]:
+def _told(answer: pb.ListQuarantineResponse) -> list[QuarantineListing]:
     return [
-        Entry(
+        QuarantineListing(
             each.number,
             tuple(each.subjects),
             each.reason,
@@ -129,7 +129,7 @@ def _told(answer: pb.ListQuarantineResponse) -> list[Entry]:
     ]
 
 
-def write_evidence(entries: Iterable[Entry], folder: Path) -> None:
+def write_evidence(entries: Iterable[QuarantineListing], folder: Path) -> None:
     """Write ``NUMBER-evidence.json`` for each entry with evidence. Raises ``STORAGE``."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -142,7 +142,7 @@ def write_evidence(entries: Iterable[Entry], folder: Path) -> None:
         ) from None
 
 
-def show(entries: list[Entry]) -> str:
+def show(entries: list[QuarantineListing]) -> str:
     """Text for the operator."""
     if not entries:
         return "no workers are or were in quarantine"

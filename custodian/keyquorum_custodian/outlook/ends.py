@@ -11,7 +11,7 @@ from keyquorum_core.changes import transfers
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import ADMITTED
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 MAX_ENDS: Final = 256
@@ -45,7 +45,7 @@ _AFTER_WAITING: Final = {
 }
 
 
-def obstacle(node: Node) -> str:
+def obstacle(node: CustodianNode) -> str:
     """Why this custodian releases nothing. Empty if a request could pass."""
     if node.restoration.waits_for:
         return node.restoration.waits_for
@@ -64,7 +64,7 @@ def obstacle(node: Node) -> str:
     return ""
 
 
-def obstacle_for_workers(node: Node) -> str:
+def obstacle_for_workers(node: CustodianNode) -> str:
     """Why it accepts no evidence. Empty if it could."""
     try:
         node.bulletins.get(REFERENCE_VALUES)
@@ -74,23 +74,23 @@ def obstacle_for_workers(node: Node) -> str:
     return ""
 
 
-def ends(node: Node) -> list[pb.End]:
+def ends(node: CustodianNode) -> list[pb.End]:
     """The ends of its documents, of what they accept for a time, of waiting periods and of collateral, in order."""
     return sorted(_ends(node), key=lambda each: each.at)[:MAX_ENDS]
 
 
-def waiting_roster_ends(node: Node) -> Iterator[pb.End]:
+def waiting_roster_expiries(node: CustodianNode) -> Iterator[pb.End]:
     """When a decided roster that is not installed stops all releases."""
     if (needed := node.changes.needed_roster()) is not None:
         what, at = f"the time to install roster {needed.version}", node.current_until + 1
         yield pb.End(kind="document", what=what, at=at, then=_NOTHING, remedy=_INSTALL)
-    if (later := node.changes.later_decided_roster()) is not None and later.expires_at < node.roster.expires_at:
+    if (later := node.changes.later_committed_roster()) is not None and later.expires_at < node.roster.expires_at:
         what = f"roster, version {later.version}"
         yield pb.End(kind="document", what=what, at=later.expires_at, then=_NOTHING, remedy=_NEXT_ROSTER)
 
 
-def _ends(node: Node) -> Iterator[pb.End]:
-    yield from waiting_roster_ends(node)
+def _ends(node: CustodianNode) -> Iterator[pb.End]:
+    yield from waiting_roster_expiries(node)
     for document in node.bulletins.first_to_end():
         yield pb.End(
             kind="document",

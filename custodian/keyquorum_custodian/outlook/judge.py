@@ -19,15 +19,15 @@ from keyquorum_core.job.manifest import DATA_PURPOSE, check_window
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.policy.advice import named_classifications
 from keyquorum_core.policy.facts import DataFacts, JobFacts
-from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, Known
+from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, KnownFacts
 from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.times import LAST_SECOND
-from keyquorum_custodian.node import Node
-from keyquorum_custodian.outlook.ends import waiting_roster_ends
-from keyquorum_custodian.outlook.stored import Stored, StoredService
-from keyquorum_custodian.outlook.workers import Candidate, Wanted, Workers
+from keyquorum_custodian.node import CustodianNode
+from keyquorum_custodian.outlook.ends import waiting_roster_expiries
+from keyquorum_custodian.outlook.stored import StoredService, StoredSubject
+from keyquorum_custodian.outlook.workers import Wanted, WorkerCandidate, WorkerCandidates
 from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
@@ -41,8 +41,8 @@ _End = tuple[int, str]
 _NEVER: Final[_End] = (LAST_SECOND, "")
 
 
-class Verdict(NamedTuple):
-    """The members of the message ``Verdict``."""
+class DryRunVerdict(NamedTuple):
+    """The members of the message ``DryRunVerdict``."""
 
     reason: str = ""
     message: str = ""
@@ -52,8 +52,8 @@ class Verdict(NamedTuple):
     end: str = ""
 
 
-def refused(error: KeyquorumError, *, intended: bool = False) -> Verdict:
-    return Verdict(str(error.reason), error.message[:300], error.next_step[:300], intended)
+def refused(error: KeyquorumError, *, intended: bool = False) -> DryRunVerdict:
+    return DryRunVerdict(str(error.reason), error.message[:300], error.next_step[:300], intended)
 
 
 class _UsedUpError(RefusedError):
@@ -66,7 +66,7 @@ class Judge:
     Raises the errors of :meth:`DryRun.require_ready`.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         node.gate.dry_run().require_ready()
         self._node = node
         self._engines = node.policy.all_in_force()
@@ -82,12 +82,12 @@ class Judge:
         coordinator = max((end for label, end in ends.items() if label.startswith("coordinator ")), default=_NEVER)
         lists = (LIST_KINDS[name] for engine, _ in self._engines for name in engine.lists)
         always = ("policy", REVOCATIONS.name, *lists)
-        waiting = ((each.at, f"{each.what} expires") for each in waiting_roster_ends(node))
+        waiting = ((each.at, f"{each.what} expires") for each in waiting_roster_expiries(node))
         self._end = min(ends["roster"], ends.get(node.config.id, _NEVER), coordinator, self._end_of(always), *waiting)
 
     @cached_property
-    def _workers(self) -> Workers:
-        return Workers(self._node)
+    def _workers(self) -> WorkerCandidates:
+        return WorkerCandidates(self._node)
 
     def _now(self) -> int:
         return int(self._node.clock())
@@ -99,11 +99,11 @@ class Judge:
         """Those that the policy names, and ``*`` if it permits others too."""
         return named_classifications(self._engines[0][0].policies, ANY)[:MAX_CLASSIFICATIONS]
 
-    def any_key(self) -> Verdict:
+    def any_key(self) -> DryRunVerdict:
         """Whether there is a worker for a new job. The classifications say whether the policy permits one."""
         return self._verdict(lambda: self._for_worker(Wanted(self._workers.role_of_jobs), None, (), None))
 
-    def classification(self, name: str) -> Verdict:
+    def classification(self, name: str) -> DryRunVerdict:
         """Whether some owner and some worker could get the key of a job with this classification."""
         job, known = JobFacts("", "", name), frozenset[str]() if name == ANY else frozenset({"classification"})
 
@@ -113,7 +113,7 @@ class Judge:
 
         return self._verdict(check)
 
-    def stored(self, stored: Stored) -> Verdict:
+    def stored(self, stored: StoredSubject) -> DryRunVerdict:
         """Whether a data set, a grant or a service would be released."""
         if stored.service is not None:
             check = partial(self._service, stored, stored.service)
@@ -126,7 +126,7 @@ class Judge:
             found = found._replace(intended=self._verdict(partial(self._manifest, stored.service)).intended)
         return found._replace(intended=True) if found.reason and 0 < stored.not_after <= self._now() else found
 
-    def _verdict(self, check: Callable[[], _End]) -> Verdict:
+    def _verdict(self, check: Callable[[], _End]) -> DryRunVerdict:
         try:
             until, end = min(self._end, check())
         except KeyquorumError as error:
@@ -135,9 +135,9 @@ class Judge:
             found = refused(error, intended=_is_intended(error))
             # Equal causes at several custodians must have equal words.
             return found._replace(message=found.message.replace(f"custodian {self._node.config.id}", "this custodian"))
-        return Verdict(until=until, end=end)
+        return DryRunVerdict(until=until, end=end)
 
-    def _data(self, stored: Stored, header: DataSetHeader) -> _End:
+    def _data(self, stored: StoredSubject, header: DataSetHeader) -> _End:
         """Its owner can open it, or else a job of its owner."""
         gate, about = self._node.gate.dry_run(), header.description
         gate.require_data(stored.data, gate.require_asker(about.owner, "", header.key_id, header.epoch))
@@ -163,7 +163,7 @@ class Judge:
             raise refusals[0]
         return max(ends)
 
-    def _grant(self, stored: Stored, header: DataSetHeader, grant: Grant) -> _End:
+    def _grant(self, stored: StoredSubject, header: DataSetHeader, grant: Grant) -> _End:
         """A job of the grantee that keeps within the grant, or the grantee itself if it may decrypt."""
         gate, about = self._node.gate.dry_run(), header.description
         gate.require_data(stored.data, gate.require_grantee(header, grant))
@@ -183,7 +183,7 @@ class Judge:
         self._node.gate.dry_run().require_service(service.manifest, service.digest, service.facts.job_id)
         return _NEVER
 
-    def _service(self, stored: Stored, service: StoredService) -> _End:
+    def _service(self, stored: StoredSubject, service: StoredService) -> _End:
         """A new agent on a machine that the service names."""
         gate, signed = self._node.gate.dry_run(), service.manifest
         self._manifest(service)
@@ -222,15 +222,15 @@ class Judge:
 
     def _to_owner(self, job: JobFacts, known: frozenset[str] | None, now: int) -> None:
         for foresight, situation in self._situations(now):
-            foresight.require(situation, situation.release(job, None, logged=True), Known(known, time=True))
+            foresight.require(situation, situation.release(job, None, logged=True), KnownFacts(known, time=True))
 
     def _for_worker(
         self, wanted: Wanted, job: JobFacts | None, data: Sequence[DataFacts], known: frozenset[str] | None
     ) -> _End:
         """The time until which some worker could get it. Without a ``job``, no policy is asked."""
 
-        def permit(candidate: Candidate, now: int) -> None:
-            facts = Known(known, candidate.known, time=True)
+        def permit(candidate: WorkerCandidate, now: int) -> None:
+            facts = KnownFacts(known, candidate.known, time=True)
             for foresight, situation in self._situations(now):
                 if job is not None:
                     foresight.require_for_worker(situation, job, data, candidate.facts(now), facts)

@@ -28,7 +28,7 @@ class StoredService:
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class StoredSubject:
     """A subject whose signatures are verified. ``refusal`` is an error that follows from its bytes alone."""
 
     kind: str
@@ -45,7 +45,7 @@ class Stored:
         return _FIXED_WEIGHT + len(repr(self))
 
 
-def read_stored(documents: pb.SubjectDocuments) -> Stored | None:
+def read_stored(documents: pb.SubjectDocuments) -> StoredSubject | None:
     """None if the documents name no subject, or are not signed by the identities in them. This is slow."""
     if len(documents.headers) != len(documents.grants):
         return None
@@ -58,7 +58,7 @@ def read_stored(documents: pb.SubjectDocuments) -> Stored | None:
         return None
 
 
-def _data(given: DataInput) -> Stored | None:
+def _data(given: DataInput) -> StoredSubject | None:
     header = DataSetHeader.open(given.header)
     about = header.description
     if about.layout == "job":
@@ -80,10 +80,10 @@ def _data(given: DataInput) -> Stored | None:
         if grant.regions:
             needs.regions[:] = [each for each in grant.regions if each in (about.regions or grant.regions)]
     data = Data(b"", ((_without_parts(header), grant),))
-    return Stored(subject.kind, subject.SerializeToString(), needs.SerializeToString(), subject.not_after, data)
+    return StoredSubject(subject.kind, subject.SerializeToString(), needs.SerializeToString(), subject.not_after, data)
 
 
-def _service(envelope: bytes, inputs: list[DataInput]) -> Stored:
+def _service(envelope: bytes, inputs: list[DataInput]) -> StoredSubject:
     signed, payload = manifests.open_manifest(envelope, manifests.peek_manifest(envelope).owner_identity)
     facts, name = JobFacts.of(signed, manifests.job_id(payload)), signed.service.name
     subject = pb.Subject(kind="service", id=facts.job_id, owner=signed.owner, name=name, not_after=signed.not_after)
@@ -113,7 +113,7 @@ def _service(envelope: bytes, inputs: list[DataInput]) -> Stored:
     small = replace(signed, subjects=signed.subjects[:1], provenance=(), entrypoint=("-",), options=options)
     service = StoredService(small, manifests.subject(payload), facts)
     encoded = subject.SerializeToString(), needs.SerializeToString()
-    return Stored("service", *encoded, signed.not_after, Data(b"", sets), service, refusal)
+    return StoredSubject("service", *encoded, signed.not_after, Data(b"", sets), service, refusal)
 
 
 def _without_parts(header: DataSetHeader) -> DataSetHeader:

@@ -15,10 +15,10 @@ from typing import Final
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_custodian.node import Node
-from keyquorum_custodian.outlook.ends import ends, waiting_roster_ends
-from keyquorum_custodian.outlook.judge import Judge, Verdict, refused
-from keyquorum_custodian.outlook.stored import Stored
+from keyquorum_custodian.node import CustodianNode
+from keyquorum_custodian.outlook.ends import ends, waiting_roster_expiries
+from keyquorum_custodian.outlook.judge import DryRunVerdict, Judge, refused
+from keyquorum_custodian.outlook.stored import StoredSubject
 from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_runtime.outlook.subjects import ANY_KEY, classification
 
@@ -36,31 +36,31 @@ _RUNS: Final = "runs"
 class _Entry:
     """``rests_on`` has the hashes of the topics, epochs and counters that the verdict has read."""
 
-    stored: Stored | None
+    stored: StoredSubject | None
     weight: int
     asked_at: float
-    verdict: Verdict | None = None
+    verdict: DryRunVerdict | None = None
     rests_on: tuple[int, ...] = ()
     since: int = 0
     until: int = 0
 
 
-class Verdicts:
+class VerdictCache:
     """One custodian's verdicts. Use them from the keystore's thread only."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._node = node
         self._entries: dict[bytes, _Entry] = {}
         self._weight = 0
         self._swept_at = time.monotonic()
-        self._judge: Judge | Verdict | None = None
+        self._judge: Judge | DryRunVerdict | None = None
         """A verdict, if it is the same for all subjects."""
         self._documents: Hashable = None
-        self._general: list[tuple[bytes, Verdict]] = []
+        self._general: list[tuple[bytes, DryRunVerdict]] = []
         self._facts: set[tuple[Hashable, Hashable]] = set()
         self._ledger = "", 0
 
-    def keep(self, read: Mapping[bytes, Stored | None]) -> None:
+    def keep(self, read: Mapping[bytes, StoredSubject | None]) -> None:
         """Keep these subjects by their handles. None stands for documents that cannot be read."""
         now = time.monotonic()
         if now - self._swept_at > _UNUSED_SECONDS / 60:
@@ -159,7 +159,7 @@ class Verdicts:
         }
         changed = {name for name, _ in facts ^ self._facts}
         # A leaf that was read before may have been decided since.
-        ledger = node.changes.history, node.changes.decided_size
+        ledger = node.changes.history, node.changes.committed_size
         if ledger != self._ledger and self._entries:
             changed |= node.changes.tags_since(self._ledger[1])
         self._facts, self._ledger = facts, ledger
@@ -183,7 +183,7 @@ class Verdicts:
         return (
             tuple(problems),
             node.bulletins.versions(),
-            tuple((each.what, each.at) for each in waiting_roster_ends(node)),
+            tuple((each.what, each.at) for each in waiting_roster_expiries(node)),
             tuple(owners),
             node.quarantine.subjects,
             node.revoked_grants.count(),
@@ -193,9 +193,9 @@ class Verdicts:
         )
 
 
-def _encode(rows: Sequence[tuple[bytes, bytes, Verdict]], pending: int) -> bytes:
+def _encode(rows: Sequence[tuple[bytes, bytes, DryRunVerdict]], pending: int) -> bytes:
     needs: dict[bytes, int] = {}
-    verdicts: dict[Verdict, int] = {}
+    verdicts: dict[DryRunVerdict, int] = {}
     message = pb.Outlook(
         subjects=[subject for subject, _, _ in rows],
         needs_of=[needs.setdefault(each, len(needs)) for _, each, _ in rows],

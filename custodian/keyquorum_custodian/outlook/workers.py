@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Final
 
-from keyquorum_core.attestation.inventory import INVENTORY, HardwareId, Machine
+from keyquorum_core.attestation.inventory import INVENTORY, HardwareId, InventoryMachine
 from keyquorum_core.attestation.reference import REFERENCE_VALUES, ReferenceValues
 from keyquorum_core.attestation.roles import AGENT, WORKER, AcceptedImage
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -18,7 +18,7 @@ from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.policy.facts import NEVER_INSPECTED, WorkerFacts
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.release.workers import keeps_inspection
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 
 _OF_THE_MACHINE: Final = frozenset({"region", "provider", "model", "inspected_by", "inspection_age_days"})
 _ACCEPT: Final = "Operators accept its image in the reference values, or the owner names an accepted one."
@@ -39,10 +39,10 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class WorkerCandidate:
     """A kind of machine with an image."""
 
-    machine: Machine
+    machine: InventoryMachine
     image: AcceptedImage
     simulated: bool
     """True if only simulated hardware can run the image. Otherwise only evidence would show."""
@@ -65,10 +65,10 @@ class Candidate:
         )
 
 
-class Workers:
+class WorkerCandidates:
     """The candidates under the present documents, revocations and quarantine. Raises as :meth:`Bulletins.get`."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._clock = node.clock
         self._revocations = node.withdrawn.current()
         views = node.sources.views(REFERENCE_VALUES, INVENTORY)
@@ -77,9 +77,9 @@ class Workers:
         for later in others:
             listed = {hardware: each for hardware, each in listed.items() if _stays(each, later.get(hardware))}
         self._images = _common_images(self._references)
-        self._machines: dict[tuple[Machine, str], KeyquorumError | None] = {}
+        self._machines: dict[tuple[InventoryMachine, str], KeyquorumError | None] = {}
         """Each kind of machine and hardware, with the reason why none of them gets keys."""
-        usable = dict[Machine, set[str]]()
+        usable = dict[InventoryMachine, set[str]]()
         for hardware, machine in listed.items():
             kinds = usable.setdefault(machine, set())
             refusal = None if hardware.kind in kinds else self._refusal(node, hardware)
@@ -88,7 +88,7 @@ class Workers:
             where = replace(machine, name="", owner=""), hardware.kind
             if hardware.kind not in _GPU and (where not in self._machines or self._machines[where] is not None):
                 self._machines[where] = refusal
-        self._parts: dict[Machine, set[frozenset[str]]] = {}
+        self._parts: dict[InventoryMachine, set[frozenset[str]]] = {}
         """For each kind of machine, the kinds of usable hardware that one machine has together."""
         for machine, kinds in usable.items():
             self._parts.setdefault(replace(machine, name="", owner=""), set()).add(frozenset(kinds))
@@ -98,7 +98,7 @@ class Workers:
         self.role_of_jobs = WORKER if any(each.has_role(WORKER) for each in self._images) else None
         """None in a cluster that runs only services."""
 
-    def _refusal(self, node: Node, hardware: HardwareId) -> KeyquorumError | None:
+    def _refusal(self, node: CustodianNode, hardware: HardwareId) -> KeyquorumError | None:
         try:
             node.quarantine.require_hardware([hardware])
             self._revocations.require_standing("hardware", str(hardware))
@@ -106,7 +106,7 @@ class Workers:
             return error.with_traceback(None)
         return None
 
-    def candidates(self, wanted: Wanted) -> Iterator[Candidate]:
+    def candidates(self, wanted: Wanted) -> Iterator[WorkerCandidate]:
         """At least one candidate; those whose image lasts longest come first. Raises :class:`RefusedError`."""
         for reference in self._references:
             for kind in wanted.evidence_types:
@@ -135,7 +135,7 @@ class Workers:
             known = self._known | {"development"} if simulated else self._known
             for machine, kind in whole:
                 if _runs_on(image, kind):
-                    yield Candidate(machine, min(image, last, key=_END), simulated, known)
+                    yield WorkerCandidate(machine, min(image, last, key=_END), simulated, known)
 
     def _needed_types(self, wanted: Wanted) -> tuple[list[set[str]], AcceptedImage]:
         """A worker needs all types of evidence in one of these sets, and no set outlasts this image. Raises
@@ -158,7 +158,7 @@ class Workers:
             )
         return found, max(ending, key=_END)
 
-    def _has_parts(self, machine: Machine, kind: str, choices: list[set[str]]) -> bool:
+    def _has_parts(self, machine: InventoryMachine, kind: str, choices: list[set[str]]) -> bool:
         return any(
             kind in parts and all(parts.intersection(EVIDENCE_TYPES[each].hardware or parts) for each in types)
             for parts in self._parts[machine]
@@ -187,7 +187,7 @@ class Workers:
         raise RefusedError(Reason.MEASUREMENT, message, next_step=_ACCEPT)
 
 
-def _stays(machine: Machine, later: Machine | None) -> bool:
+def _stays(machine: InventoryMachine, later: InventoryMachine | None) -> bool:
     if later is None or replace(machine, inspection=later.inspection) != later:
         return False
     return keeps_inspection(machine.inspection, later.inspection)

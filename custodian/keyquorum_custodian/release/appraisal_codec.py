@@ -8,7 +8,7 @@ from types import MappingProxyType
 
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.evidence_type import AppraisedItem
-from keyquorum_core.attestation.inventory import HardwareId, Inspection, Machine
+from keyquorum_core.attestation.inventory import HardwareId, Inspection, InventoryMachine
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_custodian.release.tpm_counters import decode_state, encode_state
@@ -90,9 +90,9 @@ def decode(data: bytes) -> Appraisal:
     return appraisal
 
 
-def _machine(fields: Fields) -> Machine:
+def _machine(fields: Fields) -> InventoryMachine:
     name, region, provider, model, owner = fields.texts("machine", min_items=5, max_items=5)
-    machine = Machine(name, region, provider, model, owner)
+    machine = InventoryMachine(name, region, provider, model, owner)
     if "inspection" not in fields:
         return machine
     given = fields.object("inspection")

@@ -31,7 +31,7 @@ from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.trust.collateral import KeptCollateral
 
 if TYPE_CHECKING:
-    from keyquorum_core.attestation.services import Service
+    from keyquorum_core.attestation.services import AttestationService
 
 _CAPACITY = 1024
 _STEP = 32  # appraisals to decrypt at a time, in about 2 ms
@@ -47,7 +47,7 @@ class Appraisals:
         windows: Windows,
         keystore: Keystore,
         tpms: Tpms,
-        services: Sequence[Service] = (),
+        services: Sequence[AttestationService] = (),
         collateral: KeptCollateral | None = None,
         policy_digest: Callable[[], str] = str,
     ) -> None:

@@ -10,19 +10,19 @@ from dataclasses import dataclass
 
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.release.protocol import Answer, sign_answer, sign_receipts
+from keyquorum_core.release.protocol import CustodianAnswer, sign_answer, sign_receipts
 from keyquorum_custodian.canary import Canary
 from keyquorum_custodian.decide.permits import ReleasePermit
 from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.decide.release.dry_runs import DryRun
 from keyquorum_custodian.decide.release.leases import lease_for
-from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, NOWHERE, FirstLeaf, Inclusion, is_service
+from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, NOWHERE, FirstEntry, Inclusion, is_service
 from keyquorum_custodian.keys import seeds
-from keyquorum_custodian.keys.data_epochs import DataEpochs
+from keyquorum_custodian.keys.data_epochs import DataEpochFinder
 from keyquorum_custodian.keys.seeds import Computed
-from keyquorum_custodian.keystore.database import Group
-from keyquorum_custodian.keystore.store import Keystore, ReleaseRecord
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.keystore.database import CommitGroup
+from keyquorum_custodian.keystore.store import Keystore, StoredRelease
+from keyquorum_custodian.ledger.reader import EntryReader
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Witness
 from keyquorum_custodian.release.leases import Leases
 from keyquorum_custodian.release.windows import Windows
@@ -30,7 +30,7 @@ from keyquorum_custodian.release.windows import Windows
 
 @dataclass(frozen=True, slots=True)
 class ReleaseRequest:
-    """A :class:`~keyquorum_custodian.decide.release.request.Request`, with two members that no check reads.
+    """A :class:`~keyquorum_custodian.decide.release.request.ShareRequest`, with two members that no check reads.
 
     - ``update``: the checkpoint for the proof of inclusion, if this custodian may not know it yet
     - ``unheard``: the recipient has left, so the release is checked and recorded, but no share is made
@@ -42,7 +42,7 @@ class ReleaseRequest:
     inclusion: Inclusion = NOWHERE
     update: CheckpointUpdate | None = None
     presentation: bytes = b""
-    first: FirstLeaf = NO_FIRST_LEAF
+    first: FirstEntry = NO_FIRST_LEAF
     data: tuple[DataInput, ...] = ()
     unheard: bool = False
 
@@ -54,12 +54,12 @@ class Gate:
         self,
         checks: Checks,
         *,
-        data_epochs: DataEpochs,
+        data_epochs: DataEpochFinder,
         canary: Canary,
         leases: Leases,
         windows: Windows,
         witness: Witness,
-        reader: Reader,
+        reader: EntryReader,
         keystore: Keystore,
         clock: Callable[[], float],
     ) -> None:
@@ -81,7 +81,7 @@ class Gate:
         """See :meth:`Checks.require_roster`."""
         self.checks.require_roster(int(self._clock()))
 
-    def release(self, request: ReleaseRequest) -> Answer:
+    def release(self, request: ReleaseRequest) -> CustodianAnswer:
         """Check a request and return this custodian's share, sealed to the recipient and signed.
 
         Raises the error of the first failed check, with ``check`` and ``custodian`` in its details. Nothing was then
@@ -90,13 +90,13 @@ class Gate:
         it.
         """
         (outcome,) = self.release_together([request])
-        if isinstance(outcome, Answer):
+        if isinstance(outcome, CustodianAnswer):
             return outcome
         raise outcome
 
     def release_together(
         self, requests: Sequence[ReleaseRequest], computed: Computed | None = None
-    ) -> list[Answer | Exception]:
+    ) -> list[CustodianAnswer | Exception]:
         """Handle several requests that arrived together. Returns the result or error of :meth:`release` for each.
 
         The requests are checked in order, and one failure does not affect the others. All releases are committed to the
@@ -107,9 +107,9 @@ class Gate:
         request. Without ``computed``, this method asks the module itself, and waits.
         """
         quota = self.checks.own.quota
-        outcomes: list[Answer | Exception] = []
-        recorded: list[tuple[int, Group, ReleasePermit, bool]] = []
-        receipts: dict[int, tuple[Answer, bytes, bytes]] = {}
+        outcomes: list[CustodianAnswer | Exception] = []
+        recorded: list[tuple[int, CommitGroup, ReleasePermit, bool]] = []
+        receipts: dict[int, tuple[CustodianAnswer, bytes, bytes]] = {}
         for request in requests:
             try:
                 permit = self._permit(request)
@@ -150,22 +150,24 @@ class Gate:
             error.details["custodian"] = self.custodian_id
             raise
 
-    def _answer(self, permit: ReleasePermit, request: ReleaseRequest, computed: Computed | None) -> Answer:
+    def _answer(self, permit: ReleasePermit, request: ReleaseRequest, computed: Computed | None) -> CustodianAnswer:
         me = self.custodian_id
         epoch = permit.epoch
         window = self._windows.current()
         if request.unheard:
-            return Answer(me, epoch.key_id, epoch.epoch, window.number, b"", b"")
+            return CustodianAnswer(me, epoch.key_id, epoch.epoch, window.number, b"", b"")
         falsify = self._canary.falsifier(epoch.key_id, epoch.policy)
         sealed = seeds.sealed_share(permit, me, self._data_epochs, computed, falsify)
         return sign_answer(
             window.answer_key, permit.subject, permit.leaf_hash, me, epoch.key_id, epoch.epoch, window.number, sealed
         )
 
-    def _record(self, permit: ReleasePermit, request: ReleaseRequest, answer: Answer) -> tuple[Group, bool]:
+    def _record(
+        self, permit: ReleasePermit, request: ReleaseRequest, answer: CustodianAnswer
+    ) -> tuple[CommitGroup, bool]:
         """Add the release, and a worker's lease, to the keystore's next commit. The second value is whether it counts
         for the quota."""
-        record = ReleaseRecord(
+        record = StoredRelease(
             leaf_hash=permit.leaf_hash,
             leaf=request.leaf,
             owner=permit.signed.owner,

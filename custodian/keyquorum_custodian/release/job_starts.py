@@ -6,17 +6,17 @@
 from __future__ import annotations
 
 from keyquorum_custodian.decide.release.job_starts import LATE, START_GRACE, StartRule
-from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keys.epochs import EpochsInUse
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.witness import Witness
 
 
 class JobStarts(StartRule):
     """Checks when jobs began, with the data of one custodian. Use it from the keystore's thread only."""
 
-    def __init__(self, keystore: Keystore, epochs: Epochs, witness: Witness, changes: Changes) -> None:
+    def __init__(self, keystore: Keystore, epochs: EpochsInUse, witness: Witness, changes: LedgerChanges) -> None:
         StartRule.__init__(self, changes, witness)
         self._keystore = keystore
         self._epochs = epochs

@@ -10,7 +10,7 @@ from typing import Final
 
 from keyquorum_core.errors import StateError
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
-from keyquorum_core.policy.facts import QuorumFacts, Seat
+from keyquorum_core.policy.facts import DecidingRole, QuorumFacts
 from keyquorum_core.policy.lists import warnings_of_unread
 from keyquorum_core.policy.seat import SteadyTime
 from keyquorum_core.times import moment
@@ -24,7 +24,7 @@ POLICY_KINDS: Final = ("export-list", "policy", "sanctions-list")
 _SAVE_SECONDS: Final = 60
 
 
-class KeptTime(SteadyTime):
+class RetainedTime(SteadyTime):
     """A clock that never goes back, even after a restart. :meth:`save` is called about once a second."""
 
     def __init__(self, clock: Callable[[], float], keystore: Keystore) -> None:
@@ -43,7 +43,9 @@ class KeptTime(SteadyTime):
 class CustodianPolicy(Policies):
     """Use it from one thread only."""
 
-    def __init__(self, seat: Seat, quorum: QuorumFacts, sources: Sources, bulletins: Bulletins, time: KeptTime) -> None:
+    def __init__(
+        self, seat: DecidingRole, quorum: QuorumFacts, sources: Sources, bulletins: Bulletins, time: RetainedTime
+    ) -> None:
         Policies.__init__(self, seat, quorum, sources, time)
         self._bulletins = bulletins
         self._kept_time = time

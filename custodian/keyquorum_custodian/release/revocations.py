@@ -12,7 +12,7 @@ from typing import Final
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations, changes
-from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.decide.documents import Accepted
 from keyquorum_custodian.decide.revocations import RevocationChecks
 from keyquorum_custodian.decide.views import Sources
@@ -25,7 +25,7 @@ _APPLIED: Final = "revocations-applied"
 """In the table ``meta``: the digest of the last document whose leases were all revoked."""
 
 
-class Withdrawn(RevocationChecks):
+class CustodianRevocations(RevocationChecks):
     """One custodian's revocations: the checks, and what it stores. Use them from one thread only."""
 
     def __init__(
@@ -46,7 +46,9 @@ class Withdrawn(RevocationChecks):
         self._applied = known.digest
         super().__init__(sources, require_known, lambda revoked: leases.end(revoked, Reason.REVOKED), known)
 
-    async def accept(self, envelope: bytes, work: Work = on_the_spot) -> tuple[Accepted[Revocations], tuple[str, ...]]:
+    async def accept(
+        self, envelope: bytes, work: Offload = on_the_spot
+    ) -> tuple[Accepted[Revocations], tuple[str, ...]]:
         """Accept a revocations document. Any caller may deliver it, because operators signed it. ``work`` verifies it.
 
         Returns the document and one line of text for each change. Raises the errors of :meth:`Bulletins.take`.

@@ -6,8 +6,8 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_custodian.metrics import Metrics
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.metrics import CustodianMetrics
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.outlook.ends import ends
 from keyquorum_custodian.tls_files import expiries, renew_admin
 from keyquorum_runtime.outlook.calendar import CalendarEntry, of_expiry
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _SECONDS = 60.0
 
 
-async def watch_certificates(node: Node | SealedNode, metrics: Metrics) -> None:
+async def watch_certificates(node: CustodianNode | SealedNode, metrics: CustodianMetrics) -> None:
     """Look once a minute, until cancelled. The metrics get all of this custodian's calendar."""
     daily = DailyWarnings(logger().warning)
     while True:
@@ -28,7 +28,7 @@ async def watch_certificates(node: Node | SealedNode, metrics: Metrics) -> None:
         try:
             node.tls_identity.look()
             renew_admin(node.config, now)
-            if isinstance(node, Node):
+            if isinstance(node, CustodianNode):
                 node.prepare_offer()
         except KeyquorumError as error:
             logger().error("a TLS certificate was not renewed", **error.as_dict())
@@ -36,6 +36,6 @@ async def watch_certificates(node: Node | SealedNode, metrics: Metrics) -> None:
         daily.look(found, now)
         for each in found:
             metrics.certificate_expires.labels(each.label).set(each.expires_at)
-        documents = ends(node) if isinstance(node, Node) else []
+        documents = ends(node) if isinstance(node, CustodianNode) else []
         metrics.calendar.show([*map(of_expiry, found), *map(CalendarEntry.read, documents)], now)
         await asyncio.sleep(_SECONDS)

@@ -81,7 +81,7 @@ def _mend_roster(directory: Path) -> None:
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.node import load_roster
     from keyquorum_custodian.transitions.rosters import finish_install
-    from keyquorum_custodian.trust.delivery import Delivery
+    from keyquorum_custodian.trust.delivery import DocumentDelivery
 
     config = load_config(directory)
     try:
@@ -90,7 +90,7 @@ def _mend_roster(directory: Path) -> None:
         with suppress(KeyquorumError):  # opening the custodian reports the roster's problem
             finish_install(config)
         with suppress(KeyquorumError):
-            delivery = Delivery(config)
+            delivery = DocumentDelivery(config)
             with suppress(UnavailableError):
                 delivery.member.look()
             delivery.install()

@@ -13,7 +13,7 @@ from grpc_reflection.v1alpha import reflection
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.rpc.dispatch import one_queue
-from keyquorum_runtime.rpc.guard import ANY_ROLE, Guard
+from keyquorum_runtime.rpc.guard import ANY_ROLE, RpcGuard
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.channels import Roots
@@ -73,7 +73,7 @@ async def listen(
     the same TLS. Then ``address`` may be empty.
     """
     roles = {f"/{name}/": frozenset({role}) for name, role in services.items()}
-    guard = Guard(cluster, {**roles, **_OPEN_ROLES}, observe=observe, report=report)
+    guard = RpcGuard(cluster, {**roles, **_OPEN_ROLES}, observe=observe, report=report)
     server = grpc.aio.server(interceptors=[guard], options=tls.server_options(), maximum_concurrent_rpcs=_MAX_CALLS)
     add(one_queue(server))
     state = health.aio.HealthServicer()

@@ -13,15 +13,15 @@ from keyquorum_custodian.server.listener import Listener, listen
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 if TYPE_CHECKING:
-    from keyquorum_custodian.node import Node
+    from keyquorum_custodian.node import CustodianNode
     from keyquorum_custodian.server.sealed_node import SealedNode
-    from keyquorum_custodian.server.tunnels import Dialer
+    from keyquorum_custodian.server.tunnels import TunnelDialer
 
 
 class Reach:
-    def __init__(self, node: Node | SealedNode) -> None:
+    def __init__(self, node: CustodianNode | SealedNode) -> None:
         self._node = node
-        self._dialer: Dialer | None = None
+        self._dialer: TunnelDialer | None = None
         self._called_at = 0
 
     async def listen(
@@ -41,9 +41,9 @@ class Reach:
                 next_step='Add the line connect_to = ["HOST:PORT"] with the coordinator\'s address.',
             )
         if config.connect_to:
-            from keyquorum_custodian.server.tunnels import Dialer
+            from keyquorum_custodian.server.tunnels import TunnelDialer
 
-            self._dialer = Dialer(config.connect_to, node.roster, node.tls_identity)
+            self._dialer = TunnelDialer(config.connect_to, node.roster, node.tls_identity)
 
         def called(method: str, reason: str) -> None:
             self._called_at = int(node.clock())

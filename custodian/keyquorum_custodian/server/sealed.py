@@ -18,8 +18,8 @@ import grpc.aio
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_custodian import __version__
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
-from keyquorum_custodian.metrics import Metrics
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.metrics import CustodianMetrics
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.server.certificate_watch import watch_certificates
 from keyquorum_custodian.server.listener import (
     ADMIN,
@@ -60,7 +60,7 @@ class SealedServer:
     def __init__(self, node: SealedNode) -> None:
         self._node = node
         self.changed = asyncio.Event()
-        self.opened: Node | None = None
+        self.opened: CustodianNode | None = None
         self.address = ""
         self.admin_address = ""
         self.witness_address = ""
@@ -68,7 +68,7 @@ class SealedServer:
         self._reach = Reach(node)
         self._tasks: list[asyncio.Task[None]] = []
         self._stop_metrics: Callable[[], None] | None = None
-        self.metrics = Metrics(node.config.id, node.config.jurisdiction)
+        self.metrics = CustodianMetrics(node.config.id, node.config.jurisdiction)
 
     async def start(self) -> None:
         """Open the listeners. Raises :class:`UnavailableError` if an address cannot be used."""
@@ -116,7 +116,7 @@ class SealedServer:
         for warning in node.warnings():
             logger().warning(warning, custodian=config.id)
 
-    def _open(self, opened: Node) -> None:
+    def _open(self, opened: CustodianNode) -> None:
         self.opened = opened
         self.changed.set()
 
@@ -215,7 +215,7 @@ class _Admin(rpc.CustodianAdminServicer):
     """The calls of a sealed custodian's admin."""
 
     def __init__(
-        self, node: SealedNode, opened: Callable[[Node], None], lock: Callable[[], None], reach: Reach
+        self, node: SealedNode, opened: Callable[[CustodianNode], None], lock: Callable[[], None], reach: Reach
     ) -> None:
         self._lock = lock
         self._reach = reach

@@ -16,11 +16,11 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.config import CustodianConfig, load_config
 from keyquorum_custodian.keystore.locked import SealedKeystore
 from keyquorum_custodian.keystore.sealing.attempts import Attempts
-from keyquorum_custodian.keystore.sealing.record import Scheme, SealingRecord, ShareSet
+from keyquorum_custodian.keystore.sealing.record import SealingRecord, SealingScheme, ShareSet
 from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.sealing.shares import HeldShares
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.node import Node, assemble, load_roster
+from keyquorum_custodian.node import CustodianNode, assemble, load_roster
 from keyquorum_custodian.tls_files import load_tls, tls_warnings
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
@@ -30,7 +30,7 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 class UnlockProgress:
     """The progress of unsealing. Times are Unix seconds, or 0 if there is none."""
 
-    scheme: Scheme
+    scheme: SealingScheme
     shares_held: int
     shares_needed: int
     forgotten_at: int
@@ -63,7 +63,7 @@ class SealedNode:
         self._idle_since = steady()
         self._attempts = store.attempts()
         self.scheme = store.scheme
-        self._shares = HeldShares(_share_set(store.record), steady) if self.scheme is Scheme.SLIP39 else None
+        self._shares = HeldShares(_share_set(store.record), steady) if self.scheme is SealingScheme.SLIP39 else None
 
     @property
     def progress(self) -> UnlockProgress:
@@ -77,7 +77,7 @@ class SealedNode:
             self._attempts.next_at(now, self._idle()),
         )
 
-    def offer(self, secret: str) -> Node | None:
+    def offer(self, secret: str) -> CustodianNode | None:
         """Try a passphrase, a PIN or one more share. Returns the open custodian, or None while shares are missing.
 
         The open custodian then owns the keystore. Raises ``ATTEMPTS`` too soon after wrong secrets, and the errors of
@@ -94,7 +94,7 @@ class SealedNode:
             given = self._shares.words()
         return self._try(given)
 
-    def _try(self, secret: Secret) -> Node:
+    def _try(self, secret: Secret) -> CustodianNode:
         before = self._attempts
         self._count(before.another(int(self.clock())))
         try:

@@ -27,13 +27,13 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_custodian import __version__
 from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, load_config
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
-from keyquorum_custodian.metrics import Metrics
-from keyquorum_custodian.node import Node, assemble, load_roster
+from keyquorum_custodian.metrics import CustodianMetrics
+from keyquorum_custodian.node import CustodianNode, assemble, load_roster
 from keyquorum_custodian.offload import WorkThread
-from keyquorum_custodian.outlook.verdicts import Verdicts
+from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_custodian.server.calls.advice import AdviceService
-from keyquorum_custodian.server.calls.collateral import CollateralService
-from keyquorum_custodian.server.calls.data_notices import DataNoticesService
+from keyquorum_custodian.server.calls.collateral import CollateralStoreService
+from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
 from keyquorum_custodian.server.calls.drills import DrillService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.server.calls.operator_recovery import OperatorRecoveryService
@@ -82,7 +82,7 @@ if TYPE_CHECKING:
     from keyquorum_custodian.server.sealed import SealedServer
     from keyquorum_custodian.server.sealed_node import SealedNode
     from keyquorum_runtime.listeners.witness_http import WitnessListener
-from keyquorum_custodian.server.calls.description import Description
+from keyquorum_custodian.server.calls.description import CustodianDescriber
 from keyquorum_protos.v1.custodian_pb2 import NewestBackup
 
 _FLUSH_SECONDS = 1.0
@@ -92,10 +92,10 @@ _LOCK_ANSWER_SECONDS = 1.0
 
 
 class CustodianServer:
-    """The listeners and background tasks of one :class:`Node`. ``changed`` is set when its admin seals it.
+    """The listeners and background tasks of one :class:`CustodianNode`. ``changed`` is set when its admin seals it.
     ``new_roster`` is called when a roster from the ledger was installed."""
 
-    def __init__(self, node: Node, new_roster: Callable[[], object] = lambda: None) -> None:
+    def __init__(self, node: CustodianNode, new_roster: Callable[[], object] = lambda: None) -> None:
         self._new_roster = new_roster
         self._node = node
         self.changed = asyncio.Event()
@@ -105,10 +105,10 @@ class CustodianServer:
         self._reach = Reach(node)
         self._stop_metrics: Callable[[], None] | None = None
         self._witness: WitnessListener | None = None
-        self.metrics = Metrics(node.config.id, node.config.jurisdiction)
+        self.metrics = CustodianMetrics(node.config.id, node.config.jurisdiction)
         self._beside = WorkThread("ceremonies")
         self._documents = WorkThread("documents")  # revocations do not wait for ceremonies
-        self._collateral = CollateralService(
+        self._collateral = CollateralStoreService(
             node.collateral,
             node.issuer_keys,
             node.sources,
@@ -116,7 +116,7 @@ class CustodianServer:
             self.metrics.registry,
             lambda: node.reader.require_current(int(node.clock())),
         )
-        self._verdicts = Verdicts(node)
+        self._verdicts = VerdictCache(node)
         self._custodian = CustodianService(node, self.metrics, self._documents)
         self._copies = LedgerCopiesService(node, self._verdicts, self._custodian.coordinators)
         self.address = ""
@@ -138,7 +138,7 @@ class CustodianServer:
             add_FirmwareDrillServicer_to_server(drills, server)
             restoration_pb2_grpc.add_RestorationServicer_to_server(RestorationService(node), server)
             ledger_copies_pb2_grpc.add_LedgerCopiesServicer_to_server(self._copies, server)
-            data_notices_pb2_grpc.add_DataNoticeKeeperServicer_to_server(DataNoticesService(node), server)
+            data_notices_pb2_grpc.add_DataNoticeKeeperServicer_to_server(DataNoticeStoreService(node), server)
 
         def add_operators_services(server: grpc.aio.Server) -> None:
             custodian_pb2_grpc.add_CustodianAdminServicer_to_server(
@@ -237,7 +237,7 @@ class CustodianServer:
             await self._listeners[0].report(CUSTODIAN, serving=serving)
 
     async def _flush(self) -> None:
-        description = Description(self._node)
+        description = CustodianDescriber(self._node)
         while True:
             await asyncio.sleep(_FLUSH_SECONDS)
             with self._reported("saving appraisals"):
@@ -350,7 +350,7 @@ _RELOADABLE = frozenset(
 """The members of custodian.toml that SIGHUP applies. A wrong address or path would end the process, and so seal it."""
 
 
-async def serve(node: Node | SealedNode, announce: Callable[[str], None]) -> bool:
+async def serve(node: CustodianNode | SealedNode, announce: Callable[[str], None]) -> bool:
     """Run a sealed or unsealed custodian until SIGTERM, SIGINT or the operator's `seal`. Then close the keystore.
 
     Returns True after `seal`. The caller must then start a sealed custodian in fresh memory. ``announce`` gets one line
@@ -380,19 +380,19 @@ async def serve(node: Node | SealedNode, announce: Callable[[str], None]) -> boo
     loop.add_signal_handler(signal.SIGHUP, reload)
     while True:
         server = _server_for(node, reopen.set)
-        following: Node | None = None
+        following: CustodianNode | None = None
         try:
             await server.start()
             if not announced:
                 announce(json.dumps(_ready(node, server)))
                 announced = True
             _say_serving(node, server)
-            await _first(stop, server.changed, *([reopen] if isinstance(node, Node) else []))
+            await _first(stop, server.changed, *([reopen] if isinstance(node, CustodianNode) else []))
             log.info("stopping" if stop.is_set() else "restarting the listeners", custodian=node.config.id)
         finally:
             await server.stop(node.config.shutdown_grace)
             following = None if isinstance(server, CustodianServer) else server.opened
-            if isinstance(node, Node) and reopen.is_set() and not (stop.is_set() or server.changed.is_set()):
+            if isinstance(node, CustodianNode) and reopen.is_set() and not (stop.is_set() or server.changed.is_set()):
                 reopen.clear()
                 node.epochs.wipe()
                 config = _with_present_coordinator(config)
@@ -407,8 +407,8 @@ async def serve(node: Node | SealedNode, announce: Callable[[str], None]) -> boo
         node = following
 
 
-def _server_for(node: Node | SealedNode, new_roster: Callable[[], object]) -> CustodianServer | SealedServer:
-    if isinstance(node, Node):
+def _server_for(node: CustodianNode | SealedNode, new_roster: Callable[[], object]) -> CustodianServer | SealedServer:
+    if isinstance(node, CustodianNode):
         return CustodianServer(node, new_roster)
     from keyquorum_custodian.server.sealed import SealedServer
 
@@ -423,12 +423,12 @@ def _with_present_coordinator(config: CustodianConfig) -> CustodianConfig:
     return config
 
 
-def _reloaded(node: Node | SealedNode) -> CustodianConfig:
+def _reloaded(node: CustodianNode | SealedNode) -> CustodianConfig:
     """custodian.toml as it is now. Raises an error if the custodian cannot take it and stay unsealed."""
     found = load_config(node.config.directory)
     names = [each.name for each in dataclasses.fields(found)]
     changed = {name for name in names if getattr(found, name) != getattr(node.config, name)}
-    fixed = changed - _RELOADABLE if isinstance(node, Node) else changed
+    fixed = changed - _RELOADABLE if isinstance(node, CustodianNode) else changed
     if fixed:
         raise StateError(Reason.STATE, f"a change of {', '.join(sorted(fixed))} needs a restart")
     on_disk, _ = load_roster(found, int(node.clock()))
@@ -438,7 +438,7 @@ def _reloaded(node: Node | SealedNode) -> CustodianConfig:
     return found
 
 
-def _ready(node: Node | SealedNode, server: CustodianServer | SealedServer) -> dict[str, object]:
+def _ready(node: CustodianNode | SealedNode, server: CustodianServer | SealedServer) -> dict[str, object]:
     return {
         "ready": True,
         "custodian": node.config.id,
@@ -448,12 +448,12 @@ def _ready(node: Node | SealedNode, server: CustodianServer | SealedServer) -> d
         "witness": server.witness_address,
         "pid": os.getpid(),
         "version": __version__,
-        "sealed": not isinstance(node, Node),
+        "sealed": not isinstance(node, CustodianNode),
     }
 
 
-def _say_serving(node: Node | SealedNode, server: CustodianServer | SealedServer) -> None:
-    if not isinstance(node, Node):
+def _say_serving(node: CustodianNode | SealedNode, server: CustodianServer | SealedServer) -> None:
+    if not isinstance(node, CustodianNode):
         notify_ready("SEALED: no keys are released until `keyquorum-custodian unlock`")
         logger().warning("locked: only status is available", custodian=node.config.id, address=server.address)
     else:

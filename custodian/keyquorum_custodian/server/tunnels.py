@@ -46,7 +46,7 @@ _ENDED: Final = (grpc.aio.AioRpcError, KeyquorumError, asyncio.InvalidStateError
 _OPTIONS: Final = (("grpc.max_receive_message_length", CHUNK + 1024), *OWN_CONNECTION)
 
 
-class Dialer:
+class TunnelDialer:
     """Keeps a tunnel ready at each coordinator of ``roster`` that answers at one of ``addresses``."""
 
     def __init__(self, addresses: tuple[str, ...], roster: Roster, identity: TlsSource) -> None:

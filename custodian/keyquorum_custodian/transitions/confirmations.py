@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.decided import CommitDeclaration
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_custodian.decide.transitions import roster_rules
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 
 
-class Confirmations:
+class CommitDeclarations:
     """``roster`` is the installed one. Used from the keystore's thread."""
 
-    def __init__(self, roster: Roster, changes: Changes, identity: Identity, clock: Callable[[], float]) -> None:
+    def __init__(self, roster: Roster, changes: LedgerChanges, identity: Identity, clock: Callable[[], float]) -> None:
         self._roster = roster
         self._changes = changes
         self._identity = identity
         self._clock = clock
-        self._signed: tuple[Decided, bytes] | None = None
+        self._signed: tuple[CommitDeclaration, bytes] | None = None
 
     def offers(self) -> list[bytes]:
         """Return the declaration for the newest committed roster, until the ledger has it. Raises ``STORAGE``."""
-        committed = self._changes.at(ROSTER.tag, self._changes.decided_size)
+        committed = self._changes.at(ROSTER.tag, self._changes.committed_size)
         newest = self._changes.roster
         # Version 1 has no earlier voters, so no newcomer needs a declaration for it.
         if committed is None or newest is None or ROSTER.read(committed) == 1:

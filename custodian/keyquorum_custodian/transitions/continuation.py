@@ -18,13 +18,13 @@ from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.decide.transitions import successor_ledgers as rules
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.ledger.witness import FORK, ROLLBACK
-from keyquorum_custodian.transitions.kept import Kept
-from keyquorum_custodian.transitions.requests import Requests
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.transitions.kept import RetainedChanges
+from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.trust.approvals import AdminApprovals
 
 NOT_READ: Final = "the roster names a new ledger, which this custodian has not read yet"
 REFUSED: Final = "THE NEW LEDGER IS REFUSED"
@@ -53,15 +53,17 @@ _ADVICE: Final = (
 )
 
 
-class NewLog:
+class SuccessorLedger:
     """The log that the roster names, compared with the last one that this custodian accepted. Used from one thread."""
 
-    def __init__(self, keystore: Keystore, changes: Changes, approvals: Approvals, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, keystore: Keystore, changes: LedgerChanges, approvals: AdminApprovals, clock: Callable[[], float]
+    ) -> None:
         self._keystore = keystore
         self._store = LedgerStore(keystore)
         self._changes = changes
         self._clock = clock
-        self._requests = Requests(keystore, approvals, "continuation")
+        self._requests = AdminRequests(keystore, approvals, "continuation")
         self._problems: list[str] = []
         query = "SELECT accepted FROM accepted_logs WHERE log = ?"
         if not keystore.select(query, changes.log):
@@ -69,12 +71,12 @@ class NewLog:
                 keystore.change("INSERT INTO accepted_logs VALUES (?, NULL, 0)", changes.log)
         ((own,),) = keystore.select(query, changes.log)
         log, theirs = next(iter(keystore.select(_EARLIER, changes.log)), ("", 0))
-        self.earlier = Changes(keystore, str(log), changes.cluster_id) if log else None
+        self.earlier = LedgerChanges(keystore, str(log), changes.cluster_id) if log else None
         """The state of the log before this one."""
         for (decided,) in keystore.select("SELECT decided FROM ledger_reading WHERE log = ?", log):
             if self.earlier is not None:
-                self.earlier.decided_size = number(decided)
-        self._kept = Kept(keystore, changes, self.earlier)
+                self.earlier.committed_size = number(decided)
+        self._kept = RetainedChanges(keystore, changes, self.earlier)
         self.accepted = number(own) > number(theirs)
         self._was_left = 0 < number(own) < number(theirs)
         if not self.accepted and not self._must_compare():
@@ -88,7 +90,7 @@ class NewLog:
     def earlier_roster(self) -> InForce | None:
         """The last roster that was decided before this log. A log in between may have decided none."""
         for log, decided in self._keystore.select(_DECIDED, self._changes.log):
-            earlier = Changes(self._keystore, str(log), self._changes.cluster_id)
+            earlier = LedgerChanges(self._keystore, str(log), self._changes.cluster_id)
             if (roster := earlier.at(ROSTER.tag, number(decided))) is not None:
                 return roster
         return None
@@ -110,7 +112,7 @@ class NewLog:
         if reason := rules.why_no_approval_helps(
             has_old_origin=self._has_old_origin(),
             was_left=self._was_left,
-            has_committed_changes=self._changes.has_earlier_decisions(),
+            has_committed_changes=self._changes.has_earlier_commits(),
         ):
             self._refuse(reason)
         earlier = self.earlier
@@ -161,7 +163,7 @@ class NewLog:
             f" approve request {self._requests.open}; see docs/guides/coordinator/ledger.md."
         ]
 
-    def _accept(self, earlier: Changes, evidence: bytes) -> None:
+    def _accept(self, earlier: LedgerChanges, evidence: bytes) -> None:
         now, known, shown = int(self._clock()), self._store.newest(earlier.log), self._store.newest(self._changes.log)
         if self._problems and known and shown:
             why = f"the operator approved a new ledger although {self._problems[0]}"
@@ -173,7 +175,7 @@ class NewLog:
         self._requests.withdraw()
         self.accepted = True
 
-    def _forget_unverified(self, earlier: Changes) -> None:
+    def _forget_unverified(self, earlier: LedgerChanges) -> None:
         """If this custodian has never served, forget what that log says before the first roster with its keys."""
         # After an upgrade, it can have served without a decision, and not in the last log.
         for log, decided in self._changes.logs()[:-1]:

@@ -17,17 +17,17 @@ from keyquorum_custodian.decide.transitions.commits import AdminQuestion, Commit
 from keyquorum_custodian.decide.transitions.facts import Observer, OldVoters, RosterEntry, RosterLog, Voters
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.ledger.vouchers import DECIDED, Vouchers
 from keyquorum_custodian.legacy.upgrade import roster_before, served_before
-from keyquorum_custodian.transitions.continuation import NewLog
-from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.continuation import SuccessorLedger
+from keyquorum_custodian.transitions.requests import AdminRequests
 from keyquorum_custodian.transitions.rosters import has_signed_handover
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 
 
-class Decisions:
+class LedgerCommits:
     """``roster`` is the installed one, and ``me`` is this custodian's id. Used from one thread. Raises ``STORAGE``."""
 
     def __init__(
@@ -36,11 +36,11 @@ class Decisions:
         roster: Roster,
         *,
         keystore: Keystore,
-        changes: Changes,
+        changes: LedgerChanges,
         vouchers: Vouchers,
-        new_log: NewLog,
+        new_log: SuccessorLedger,
         restore_state: RestoreState,
-        approvals: Approvals,
+        approvals: AdminApprovals,
         clock: Callable[[], float],
     ) -> None:
         self._me = me
@@ -53,7 +53,7 @@ class Decisions:
         self._restore_state = restore_state
         self._installed = Voters(roster)
         self._approvals = approvals
-        self._requests = Requests(keystore, approvals, "lost-custodian")
+        self._requests = AdminRequests(keystore, approvals, "lost-custodian")
         self._waits_because = ""
         self._voters_of = lru_cache(maxsize=16)(lambda digest: Voters(peek_roster(changes.content(digest))))
         self._rosters: list[RosterEntry] = []
@@ -61,7 +61,7 @@ class Decisions:
         self._inherited_time = 0
         """The decision time under the voters that this custodian required before."""
         self._before_upgrade: Roster | None = None
-        if changes.at(ROSTER.tag, changes.decided_size) is None:
+        if changes.at(ROSTER.tag, changes.committed_size) is None:
             self._recall_earlier_voters()
 
     def _recall_earlier_voters(self) -> None:
@@ -90,7 +90,7 @@ class Decisions:
         self._new_log.begins_with(leaf)
 
     def require(self) -> None:
-        """Raises the errors of :meth:`NewLog.require`."""
+        """Raises the errors of :meth:`SuccessorLedger.require`."""
         self._new_log.require()
         self._vouchers.advance(self._inherited_time)
 
@@ -104,7 +104,7 @@ class Decisions:
     def decided(self, read: int, accepted: int) -> int:
         """Return how many of the ``read`` entries are committed, and propose the decision time."""
         if not self._new_log.accepted:  # check
-            return self._changes.decided_size
+            return self._changes.committed_size
         now = int(self._clock())
         me = self._observer()
         log = self._roster_log(read)
@@ -163,7 +163,7 @@ class Decisions:
         """Apply the rules again after each of their questions that the admin has approved."""
         approved = set[AdminQuestion]()
         while True:
-            progress = commit_progress(self._changes.decided_size, me, log, approved)
+            progress = commit_progress(self._changes.committed_size, me, log, approved)
             question = progress.objection.question if progress.objection else None
             if question is None or not self._ask_admin(question):
                 return progress

@@ -38,7 +38,7 @@ from keyquorum_custodian.decide.transitions.retained_changes import (
 )
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 
 _LOST: Final = """
 SELECT leaf_index, digest FROM changes WHERE log = ? AND digest <> ''
@@ -85,10 +85,10 @@ def _restricts_list(tag: str, mark: InForce, in_log: InForce) -> bool:
     return any(tag == owners.ended(present.identity, each).tag for each in present.ids)
 
 
-class Kept:
+class RetainedChanges:
     """Used from one thread. ``earlier`` is the state of the log before that of ``changes``."""
 
-    def __init__(self, keystore: Keystore, changes: Changes, earlier: Changes | None) -> None:
+    def __init__(self, keystore: Keystore, changes: LedgerChanges, earlier: LedgerChanges | None) -> None:
         self._keystore = keystore
         self._changes = changes
         self._earlier = earlier
@@ -98,7 +98,7 @@ class Kept:
         self._own: dict[str, bool] = {}
         """By digest: whether a policy names this custodian."""
         self._load()
-        changes.kept = partial(self._still_kept, changes)
+        changes.kept = partial(self._still_retained, changes)
         changes.offers.append(self._offers)
         changes.held_back.append(self._in_force)
 
@@ -117,7 +117,7 @@ class Kept:
         now = max([now, *(retained.since + 1 for kept in self._kept.values() for retained in kept)])
         with self._keystore.transaction():
             for tag, kept in self._kept.items():
-                still = self._still_kept(earlier, tag, earlier.decided_size)
+                still = self._still_retained(earlier, tag, earlier.committed_size)
                 # Otherwise it would come back if the new log lacks the change that has superseded it.
                 # But a notice must still stop an erasure that comes later.
                 for change in (retained.change for retained in kept):
@@ -138,15 +138,15 @@ class Kept:
         for listener in self._changes.listeners:
             listener()
 
-    def _lost_revocations(self, earlier: Changes) -> list[tuple[str, InForce]]:
+    def _lost_revocations(self, earlier: LedgerChanges) -> list[tuple[str, InForce]]:
         """Enough lost lists to have all their entries. The last one could be a lift that is never decided."""
         lists = earlier.all_of(Topic(REVOCATIONS.name))
         lost = [each for each in reversed(lists) if self._changes.index_of(each.digest) is None]
         return [(REVOCATIONS_TAG, each) for each in lists_revoking_more(lost)]
 
-    def _lost_policy(self, earlier: Changes) -> list[tuple[str, InForce]]:
+    def _lost_policy(self, earlier: LedgerChanges) -> list[tuple[str, InForce]]:
         """This custodian's last policy, if it is lost. The topic's last change could be a bundle for others."""
-        for each in reversed(earlier.all_of(Topic(POLICY_KIND), earlier.decided_size)):
+        for each in reversed(earlier.all_of(Topic(POLICY_KIND), earlier.committed_size)):
             if self._is_own(each):
                 return [(_POLICY, each)] if self._changes.index_of(each.digest) is None else []
         return []
@@ -157,7 +157,7 @@ class Kept:
             self._own[policy.digest] = isinstance(named, list) and self._keystore.custodian_id in named
         return self._own[policy.digest]
 
-    def _rival(self, log: Changes, tag: str, size: int, kept: InForce) -> InForce | None:
+    def _rival(self, log: LedgerChanges, tag: str, size: int, kept: InForce) -> InForce | None:
         """The log's last change that could end the kept one."""
         found = log.at(tag, size)
         # All policies share one topic. The coordinator could enter only the bundle for other custodians.
@@ -166,7 +166,7 @@ class Kept:
                 found = log.at(tag, found.index)
         return found
 
-    def _overtaken(self, earlier: Changes) -> Iterator[tuple[str, InForce]]:
+    def _overtaken(self, earlier: LedgerChanges) -> Iterator[tuple[str, InForce]]:
         """Each epoch's last notice, if it is not the last one in the new log. Older consents could be valid again."""
         if self._changes.knows(earlier.history):
             return
@@ -220,7 +220,7 @@ class Kept:
             self._kept.setdefault(str(tag), []).append(RetainedChange(str(tag), change, number(since)))
         self._changes.lost_depth = max(map(len, self._kept.values()), default=0)
 
-    def _still_kept(self, log: Changes, tag: str, size: int) -> list[InForce]:
+    def _still_retained(self, log: LedgerChanges, tag: str, size: int) -> list[InForce]:
         still = []
         for retained in self._kept.get(tag, ()):
             in_log = self._rival(log, tag, size, retained.change)
@@ -228,7 +228,7 @@ class Kept:
                 still.append(retained.change)
         return still
 
-    def _is_superseded(self, retained: RetainedChange, change: InForce, log: Changes) -> bool:
+    def _is_superseded(self, retained: RetainedChange, change: InForce, log: LedgerChanges) -> bool:
         memory = Recollection(
             is_in_another_log=lambda digest: bool(self._keystore.select(_IN_ANOTHER_LOG, digest, log.log)),
             came_before=lambda first, second: bool(self._keystore.select(_CAME_BEFORE, first, second, log.log)),
@@ -247,7 +247,7 @@ class Kept:
     def _in_force(self) -> list[str]:
         """The log's changes that this custodian does not use fully, because it keeps another beside them."""
         # A restriction is reported as in force before it is decided.
-        places = ((tag, size) for tag in self._kept for size in (self._changes.decided_size, MAX_INTEGER))
+        places = ((tag, size) for tag in self._kept for size in (self._changes.committed_size, MAX_INTEGER))
         found = (self._rival(self._changes, *place, kept) for place in places for kept in self._changes.kept(*place))
         return sorted({each.digest for each in found if each is not None})
 

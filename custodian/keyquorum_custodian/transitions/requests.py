@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from keyquorum_core.encoding.transcript import H
 from keyquorum_custodian.decide.ceremonies.approval import APPROVED
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.approvals import AdminApprovals
 
 
-class Requests:
+class AdminRequests:
     """Used from the keystore's thread, outside a transaction. Its methods raise ``STORAGE``."""
 
-    def __init__(self, keystore: Keystore, approvals: Approvals, kind: str) -> None:
+    def __init__(self, keystore: Keystore, approvals: AdminApprovals, kind: str) -> None:
         self._keystore = keystore
         self._approvals = approvals
         self._kind = kind

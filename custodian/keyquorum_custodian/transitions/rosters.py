@@ -28,9 +28,9 @@ from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.decide.replacements import renewals_for, renews_keys
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.transitions.requests import Requests
-from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.ledger.changes import LedgerChanges
+from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.trust.approvals import AdminApprovals
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.joining.differences import changes as differences
@@ -80,8 +80,8 @@ class Rosters:
         config: CustodianConfig,
         roster: Roster,
         keystore: Keystore,
-        changes: Changes,
-        approvals: Approvals,
+        changes: LedgerChanges,
+        approvals: AdminApprovals,
         clock: Callable[[], float],
     ) -> None:
         self._config = config
@@ -89,7 +89,7 @@ class Rosters:
         self._keystore = keystore
         self._changes = changes
         self._clock = clock
-        self._requests = Requests(keystore, approvals, "roster")
+        self._requests = AdminRequests(keystore, approvals, "roster")
         self._memory = JoiningStore(config.directory)
         self._passed_on = 0
         self._refused = ""
@@ -110,7 +110,7 @@ class Rosters:
                 make_folder(copy.parent)
                 replace_file(copy, envelope)
 
-    def _keep_review(self, approvals: Approvals) -> None:
+    def _keep_review(self, approvals: AdminApprovals) -> None:
         """An admin who has accepted this roster in a review was told that this covers the renewal of the keys."""
         with suppress(KeyquorumError):  # the admin is then asked again
             if DocumentReview(self._config).covers_renewals(self._roster):

@@ -15,9 +15,9 @@ from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_custodian.config import REQUESTS, CustodianConfig
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.files import Added
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners
@@ -45,8 +45,8 @@ class AddedOwners:
         self,
         config: CustodianConfig,
         owners: Owners,
-        control: Control,
-        changes: Changes,
+        control: NameControl,
+        changes: LedgerChanges,
         latest_date: Callable[[], int],
     ) -> None:
         self._file = config.directory / REQUESTS / "added-owners.json"

@@ -18,7 +18,7 @@ from keyquorum_custodian.decide.replacements import shared_sentence
 from keyquorum_custodian.keystore.store import Keystore
 
 
-class Approvals:
+class AdminApprovals:
     """The requests and decisions of one custodian.
 
     ``automatic`` are the categories that need no approval. ``clock`` returns unix seconds. ``as_of_now`` brings

@@ -1,8 +1,9 @@
 """The operators' signed documents: accepts new versions, and provides the last accepted one of each kind.
 
-A document has two ways in (:class:`Source`). ``ledger_documents`` brings the ledger's changes. The admin's pins come
-through its listener, or as the file ``KIND.json`` in the folder of bulletins. That file is checked for changes whenever
-its kind is needed. A large one would delay releases, so :meth:`Bulletins.refresh` reads it in a separate thread.
+A document has two ways in (:class:`DocumentSource`). ``ledger_documents`` brings the ledger's changes. The admin's pins
+come through its listener, or as the file ``KIND.json`` in the folder of bulletins. That file is checked for changes
+whenever its kind is needed. A large one would delay releases, so :meth:`Bulletins.refresh` reads it in a separate
+thread.
 
 This module verifies and stores. :mod:`keyquorum_custodian.decide.documents` has the rules. Version, digest and envelope
 are in the keystore, so that an older document cannot return after a restart or after the file was removed. If a file is
@@ -34,8 +35,8 @@ from keyquorum_core.operators.bulletin import (
     verify_bulletin,
 )
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.decide.ceremonies.seat import Work
-from keyquorum_custodian.decide.documents import Accepted, Operators, Pin, Source, Versions
+from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.documents import Accepted, DocumentSource, Operators, Pin, Versions
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import at_once, on_the_spot
@@ -138,7 +139,7 @@ class Bulletins:
     def first_to_end(self) -> Iterator[Accepted[object]]:
         """For each kind, the accepted document or its decided successor, whichever expires first."""
         for _, slot in sorted(self._slots.items()):
-            if found := [each for each in (slot.versions.accepted, slot.versions.decided_successor) if each]:
+            if found := [each for each in (slot.versions.accepted, slot.versions.committed_successor) if each]:
                 yield min(found, key=lambda each: each.expires_at)
 
     def is_own(self, kind: BulletinKind[object]) -> bool:
@@ -186,8 +187,8 @@ class Bulletins:
         self,
         kind: BulletinKind[T],
         envelope: bytes,
-        work: Work = on_the_spot,
-        source: Source = Source.PIN,
+        work: Offload = on_the_spot,
+        source: DocumentSource = DocumentSource.PIN,
         *,
         early: bool = False,
     ) -> Accepted[T]:
@@ -205,7 +206,9 @@ class Bulletins:
             replace_file(Path(slot.versions.path), envelope)
         return cast("Accepted[T]", accepted)
 
-    def accept(self, envelope: bytes, source: Source = Source.PIN, *, early: bool = False) -> Accepted[object]:
+    def accept(
+        self, envelope: bytes, source: DocumentSource = DocumentSource.PIN, *, early: bool = False
+    ) -> Accepted[object]:
         """:meth:`take` for a document of any kind, without a separate thread. Also raises ``BULLETIN`` if this
         custodian does not use its kind."""
         return at_once(self.take(self.kind_of(peek_bulletin(envelope).kind), envelope, source=source, early=early))
@@ -222,7 +225,7 @@ class Bulletins:
             )
         return slot.versions.kind
 
-    async def refresh(self, work: Work = on_the_spot) -> None:
+    async def refresh(self, work: Offload = on_the_spot) -> None:
         """Check all files for changes now. ``work`` reads and verifies the large ones.
 
         Small ones are read without a pause, because :meth:`find` would use the old document during that pause.
@@ -241,7 +244,7 @@ class Bulletins:
         versions = slot.versions
         name = versions.kind.name
         versions.pin = Pin(self._noted(_by_hand(name)), tuple(self._noted(bases_name(name)).split()))
-        versions.early = self._noted(_by_testimony(name))
+        versions.early = self._noted(_by_recovery_statement(name))
         row = self._keystore.bulletin(name)
         if row is None:
             return
@@ -272,13 +275,13 @@ class Bulletins:
             stamp = (0, 0, 0, 0)  # the attempt to read the file gives the exact error
         return None if stamp == slot.tried and (slot.settled or now == slot.tried_at) else stamp
 
-    async def _look(self, slot: _Slot, stamp: Stamp, now: int, work: Work) -> None:
+    async def _look(self, slot: _Slot, stamp: Stamp, now: int, work: Offload) -> None:
         """Read the kind's file and try to accept it."""
         slot.tried, slot.tried_at = stamp, now
         try:
             what = f"the file of {slot.versions.kind.name}"
             envelope = await work(read_bytes, Path(slot.versions.path), what, MAX_BULLETIN_ENVELOPE)
-            await self._judge(slot, envelope, now, work, Source.PIN)
+            await self._judge(slot, envelope, now, work, DocumentSource.PIN)
         except KeyquorumError as error:
             if str(error) != str(slot.problem):
                 self._events.append(("bulletin refused", {"file": slot.versions.path, **error.as_dict()}))
@@ -295,7 +298,7 @@ class Bulletins:
         return bulletin, Accepted.of(bulletin, versions.kind)
 
     async def _judge(
-        self, slot: _Slot, envelope: bytes, now: int, work: Work, source: Source, *, early: bool = False
+        self, slot: _Slot, envelope: bytes, now: int, work: Offload, source: DocumentSource, *, early: bool = False
     ) -> Accepted[object]:
         versions = slot.versions
         sha256 = hashlib.sha256(envelope).digest()
@@ -315,8 +318,8 @@ class Bulletins:
         self._events.append(("bulletin accepted", {"kind": new.kind, "version": new.version, "digest": new.digest}))
         return new
 
-    def _note_source(self, versions: Versions, new: Bulletin, source: Source, *, early: bool) -> None:
-        if source is Source.PIN:
+    def _note_source(self, versions: Versions, new: Bulletin, source: DocumentSource, *, early: bool) -> None:
+        if source is DocumentSource.PIN:
             # A file that names no predecessor was made from the ledger's newest change at this time.
             bases = *versions.pin.bases, new.replaces or self._in_ledger(new.kind)
             pin = Pin(new.digest, tuple(filter(None, bases))[-_MAX_BASES:])
@@ -327,7 +330,7 @@ class Bulletins:
         # For revocations, `OlderList` waits for the ledger.
         elif early and versions.kind is not REVOCATIONS:
             with self._keystore.transaction():
-                self._keystore.put_meta(_by_testimony(new.kind), new.digest.encode())
+                self._keystore.put_meta(_by_recovery_statement(new.kind), new.digest.encode())
             versions.early = new.digest
 
     # -- reports ---------------------------------------------------------------------------------------------------
@@ -373,7 +376,7 @@ def _by_hand(kind: str) -> str:
     return f"by-hand-{kind}"
 
 
-def _by_testimony(kind: str) -> str:
+def _by_recovery_statement(kind: str) -> str:
     """The name under which the keystore has the digest of the last change that was accepted undecided."""
     return f"by-testimony-{kind}"
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cryptography.x509 import ReasonFlags, ocsp
 
-from keyquorum_core.attestation.formats.collateral_files import Span, kind_of, reading, span_of
+from keyquorum_core.attestation.formats.collateral_files import ValidityPeriod, kind_of, reading, span_of
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import document_topic
@@ -98,7 +98,7 @@ class KeptCollateral:
         reference = self._bulletins.accepted(REFERENCE_VALUES)
         return {} if reference is None else max_ages(reference.value)
 
-    def spans(self) -> list[Span]:
+    def spans(self) -> list[ValidityPeriod]:
         """The dates of the bundle and its lists. The first to expire comes first.
 
         NVIDIA's responses and the files of earlier bundles only count as revocations, which do not end."""

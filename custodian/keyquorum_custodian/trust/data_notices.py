@@ -30,7 +30,7 @@ from keyquorum_core.job.data_notice import (
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import utc
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.team_members import TeamMembers
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
@@ -104,7 +104,7 @@ class DataNotices:
     def __init__(
         self,
         keystore: Keystore,
-        control: Control,
+        control: NameControl,
         withdrawn: _Withdrawn,
         *,
         members: TeamMembers,

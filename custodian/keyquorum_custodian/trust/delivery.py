@@ -39,7 +39,7 @@ _WITH_OWNER: Final = ("owner", "coordinator")
 _POLICIES: Final = (CUSTODIANS_POLICY, "export-list", "sanctions-list")
 
 
-class Delivery:
+class DocumentDelivery:
     """The documents for one custodian. Raises ``NOT_FOUND`` if it was set up by hand."""
 
     def __init__(self, config: CustodianConfig) -> None:
@@ -241,10 +241,10 @@ def _public_file(request: JoinRequest) -> bytes:
 def follow_board(config: CustodianConfig, new_roster: Callable[[], object]) -> None:
     """If the custodian has joined a board, installs its documents in a thread until the process ends."""
     if JoiningStore(config.directory).begun:
-        threading.Thread(target=_follow, args=(Delivery(config), new_roster), name="board", daemon=True).start()
+        threading.Thread(target=_follow, args=(DocumentDelivery(config), new_roster), name="board", daemon=True).start()
 
 
-def _follow(delivery: Delivery, new_roster: Callable[[], object]) -> None:
+def _follow(delivery: DocumentDelivery, new_roster: Callable[[], object]) -> None:
     member, done, said = delivery.member, None, ""
     while True:
         members = delivery.members_stamp()

@@ -6,7 +6,7 @@ from typing import Final
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
-from keyquorum_core.policy.facts import Seat
+from keyquorum_core.policy.facts import DecidingRole
 from keyquorum_core.policy.spelling import denied_by_list, denied_by_policies, ineffective
 from keyquorum_core.revocations import REVOCATIONS, ineffective_revocations
 from keyquorum_core.subjects import MAX_FOUND, MAX_TEXT
@@ -18,7 +18,7 @@ _LISTS: Final = {"the export list": EXPORT, "the sanctions list": SANCTIONS}
 class IneffectiveEntries:
     """Lists can be long, so they are searched again only after a document has changed."""
 
-    def __init__(self, bulletins: Bulletins, seat: Seat) -> None:
+    def __init__(self, bulletins: Bulletins, seat: DecidingRole) -> None:
         self._bulletins = bulletins
         self._policy = policy_kind(seat)
         self._digests: list[str] = []

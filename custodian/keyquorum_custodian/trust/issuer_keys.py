@@ -17,7 +17,7 @@ from keyquorum_runtime.disk.files import read_bytes
 _MAX_FORGOTTEN: Final = 4096
 
 
-class KeptIssuerKeys:
+class RetainedIssuerKeys:
     """One file in ``folder`` for each issuer and fetcher, because two count while the operators replace a fetcher.
 
     Keeping a set gives it no authority: each release checks the appointment again. The coordinator brings a lost or

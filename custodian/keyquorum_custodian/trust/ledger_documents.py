@@ -23,8 +23,8 @@ from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.config import CustodianConfig
-from keyquorum_custodian.decide.documents import Accepted, Operators, Source
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.decide.documents import Accepted, DocumentSource, Operators
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_custodian.trust.review import ACCEPTED, BOARD, LEDGER, DocumentReview
 from keyquorum_runtime.disk.file_stamps import settled, stamp_of
@@ -62,7 +62,7 @@ class LedgerDocuments:
     """
 
     def __init__(
-        self, config: CustodianConfig, changes: Changes, bulletins: Bulletins, own_kinds: tuple[str, ...]
+        self, config: CustodianConfig, changes: LedgerChanges, bulletins: Bulletins, own_kinds: tuple[str, ...]
     ) -> None:
         self._config = config
         self._own_kinds = own_kinds
@@ -95,7 +95,7 @@ class LedgerDocuments:
             topic = document_topic(each.kind.name)
             newest = [self._own(each, change) for change in changes.restricting(topic)]
             replaced: list[Accepted[Revocations]] = []
-            if each.kind is REVOCATIONS and not changes.stated_size and not changes.has_earlier_decisions():
+            if each.kind is REVOCATIONS and not changes.stated_size and not changes.has_earlier_commits():
                 # A half-read continuation serves no one. Its lists would end leases for entries that are lifted since.
                 newest = [*changes.kept(topic.tag, 0)]
             elif each.kind is REVOCATIONS:
@@ -138,7 +138,7 @@ class LedgerDocuments:
         return self._revoking
 
     def _follow_roster(self) -> None:
-        roster = self._changes.later_decided_roster()
+        roster = self._changes.later_committed_roster()
         if roster is None:
             return
         for each in self._followed:
@@ -150,9 +150,9 @@ class LedgerDocuments:
 
     def _ledger_state(self) -> object:
         """Differs after a document or a roster was read, decided or kept. Most changes are about other things."""
-        changes, decided = self._changes, self._changes.decided_size
+        changes, decided = self._changes, self._changes.committed_size
         kept = [changes.kept(tag, size) for tag in self._tags for size in (0, decided)]
-        return changes.last_leaf(self._tags, MAX_INTEGER), changes.last_leaf(self._tags, changes.stated_size), kept
+        return changes.last_entry(self._tags, MAX_INTEGER), changes.last_entry(self._tags, changes.stated_size), kept
 
     def _ledger_moved(self) -> None:
         if self._ledger_state() != self._compared:
@@ -272,7 +272,7 @@ class LedgerDocuments:
                     next_step="Ask the operators to sign a new version.",
                 )
             else:
-                self._bulletins.accept(self._best_copy(name, decided), Source.LEDGER)
+                self._bulletins.accept(self._best_copy(name, decided), DocumentSource.LEDGER)
                 followed.held = ""
         except KeyquorumError as error:
             followed.why = str(error)

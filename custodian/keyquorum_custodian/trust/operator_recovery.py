@@ -26,7 +26,7 @@ from keyquorum_core.policy.seat import SteadyTime
 from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 
 _TABLE: Final = "operator_recoveries"
 
@@ -169,7 +169,7 @@ class OperatorRecovery:
     def _require_no_veto(self, current: Roster) -> None:
         if current.log_key is None:
             return
-        newest = Changes(self._keystore, log_name(current.log_key), current.cluster_id).roster
+        newest = LedgerChanges(self._keystore, log_name(current.log_key), current.cluster_id).roster
         # The present operators have signed it, so they have not lost their keys.
         if newest is not None and newest.version > current.version:
             raise RefusedError(

@@ -14,7 +14,7 @@ from typer.core import TyperCommand
 from keyquorum_admission import __version__
 
 if TYPE_CHECKING:
-    from keyquorum_admission.manifests import Verdict
+    from keyquorum_admission.manifests import ManifestVerdict
     from keyquorum_core.errors import KeyquorumError
 
 app = typer.Typer(
@@ -123,7 +123,7 @@ def check(
     from keyquorum_admission.manifests import MAX_MANIFEST, judge_manifest, read_manifests
     from keyquorum_core.errors import KeyquorumError
 
-    found: list[tuple[Path, Verdict]] = []
+    found: list[tuple[Path, ManifestVerdict]] = []
     try:
         _, settings = load_config(config)
         for path in files:
@@ -140,12 +140,12 @@ def check(
     raise typer.Exit(int(refused))
 
 
-def _shown(path: Path, verdict: Verdict, show: bool) -> dict[str, Any]:
+def _shown(path: Path, verdict: ManifestVerdict, show: bool) -> dict[str, Any]:
     completed = {"completed": verdict.completed} if show and verdict.completed is not None else {}
     return {"file": str(path), **verdict.as_dict(), **completed}
 
 
-def _print(path: Path, verdict: Verdict, show: bool) -> None:
+def _print(path: Path, verdict: ManifestVerdict, show: bool) -> None:
     from keyquorum_core.errors import printable
 
     print(printable(f"{verdict.outcome:<12}  {verdict.kind or 'object'} {verdict.name}  {path}"))

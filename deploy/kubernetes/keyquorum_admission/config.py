@@ -70,7 +70,7 @@ class WorkerSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class AdmissionSettings:
     """The rules for pods.
 
     Pods without a runtime class get the first of ``runtime_classes``. ``other_digests`` are the allowed images of a
@@ -104,12 +104,12 @@ def read_file(path: Path, what: str, max_bytes: int) -> bytes:
     return data
 
 
-def load_config(path: Path) -> tuple[ListenConfig, Settings]:
+def load_config(path: Path) -> tuple[ListenConfig, AdmissionSettings]:
     """Reads admission.toml. Raises the errors of :func:`read_file` and :func:`parse_config`."""
     return parse_config(read_file(path, "the configuration", _MAX_CONFIG), path.absolute().parent)
 
 
-def parse_config(data: bytes, base: Path) -> tuple[ListenConfig, Settings]:
+def parse_config(data: bytes, base: Path) -> tuple[ListenConfig, AdmissionSettings]:
     """Parses admission.toml. Raises :class:`MalformedError`, which names the wrong member."""
     fields = parse_toml(data, "admission.toml")
     host, port = _address(fields.text("listen", max_length=300))
@@ -128,7 +128,7 @@ def parse_config(data: bytes, base: Path) -> tuple[ListenConfig, Settings]:
     others = _other_digests(fields)
     worker = _worker(fields.object("worker"), classes)
     fields.done()
-    return listen, Settings(
+    return listen, AdmissionSettings(
         runtime_classes=classes,
         node_selector=selector,
         other_digests=others,

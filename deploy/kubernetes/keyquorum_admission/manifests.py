@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from keyquorum_admission.config import Settings
+from keyquorum_admission.config import AdmissionSettings
 from keyquorum_admission.pods.findings import PodFinding
 from keyquorum_admission.pods.judge import judge
 from keyquorum_admission.pods.marks import judge_namespace, requires_attestation
 from keyquorum_admission.pods.mutate import as_its_pods, complete
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_admission.pods.workloads import WORKLOADS, workload
 from keyquorum_core.encoding.plain_yaml import load_all
 from keyquorum_core.errors import MalformedError, Reason
@@ -22,7 +22,7 @@ _FILE_MODES: Final = ("defaultMode", "mode")  # Kubernetes documents them as oct
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class ManifestVerdict:
     """The verdict on one object.
 
     ``outcome`` is ``compliant``, ``refused``, ``not-required`` (it does not have to attest) or ``not-judged`` (it
@@ -55,7 +55,7 @@ def read_manifests(data: bytes, what: str) -> list[dict[str, Any]]:
 
 
 def _objects(document: object) -> Iterator[dict[str, Any]]:
-    root = Node(document, "")
+    root = JsonNode(document, "")
     if root.child("kind").text() == "List":
         for item in root.child("items").items():
             yield item.members()
@@ -63,23 +63,25 @@ def _objects(document: object) -> Iterator[dict[str, Any]]:
         yield root.members()
 
 
-def judge_manifest(settings: Settings, document: dict[str, Any], by_namespace: bool) -> Verdict:
+def judge_manifest(settings: AdmissionSettings, document: dict[str, Any], by_namespace: bool) -> ManifestVerdict:
     """Applies the webhook's changes to an object, then judges the result. Raises :class:`MalformedError`."""
-    root = Node(document, "")
+    root = JsonNode(document, "")
     api_version, kind = root.child("apiVersion").text(), root.child("kind").text()
     metadata = root.child("metadata")
     name = metadata.child("name").text() or metadata.child("generateName").text()
     if (api_version, kind) == ("v1", "Namespace"):
         found = judge_namespace(root, None)
-        return Verdict(kind, name, "refused" if found else "compliant", tuple(found))
+        return ManifestVerdict(kind, name, "refused" if found else "compliant", tuple(found))
     if (api_version, kind) not in WORKLOADS:
-        return Verdict(kind, name, "not-judged", ())
+        return ManifestVerdict(kind, name, "not-judged", ())
     asked = workload(root, api_version, kind)
     patch, findings = complete(settings, asked, None, by_namespace)
     if not findings and not requires_attestation(asked, by_namespace):
-        return Verdict(kind, name, "not-required", ())
-    completed = workload(Node(patch.document, ""), api_version, kind)
+        return ManifestVerdict(kind, name, "not-required", ())
+    completed = workload(JsonNode(patch.document, ""), api_version, kind)
     findings = findings or judge(settings, completed, None, by_namespace)
     if requires_attestation(completed, by_namespace):
         completed = as_its_pods(settings, completed, None)
-    return Verdict(kind, name, "refused" if findings else "compliant", tuple(findings), completed.root.members())
+    return ManifestVerdict(
+        kind, name, "refused" if findings else "compliant", tuple(findings), completed.root.members()
+    )

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 
-from keyquorum_admission.review import Answer, Seat
+from keyquorum_admission.review import AdmissionAnswer, Webhook
 
 _BUCKETS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0)
 
 
-class Metrics:
+class AdmissionMetrics:
     """The metrics of one server. Each has its own registry, so that a test process can run several."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class Metrics:
             registry=self.registry,
         )
 
-    def count(self, seat: Seat, given: Answer) -> None:
+    def count(self, seat: Webhook, given: AdmissionAnswer) -> None:
         self._reviews.labels(str(seat), given.outcome).inc()
         for finding in given.findings:
             self._refusals.labels(str(finding.rule)).inc()

@@ -14,12 +14,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
-from keyquorum_admission.config import Settings
+from keyquorum_admission.config import AdmissionSettings
 from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.judge import judge
 from keyquorum_admission.pods.marks import judge_namespace
 from keyquorum_admission.pods.mutate import complete
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_admission.pods.workloads import workload
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, printable
@@ -36,7 +36,7 @@ _MAX_SHOWN: Final = 8
 _MAX_CAUSES: Final = 64
 
 
-class Seat(StrEnum):
+class Webhook(StrEnum):
     """The webhook that sent the request. ``required`` is for namespaces where all pods must attest."""
 
     MUTATE = "mutate"
@@ -46,11 +46,11 @@ class Seat(StrEnum):
 
     @property
     def mutates(self) -> bool:
-        return self in (Seat.MUTATE, Seat.MUTATE_REQUIRED)
+        return self in (Webhook.MUTATE, Webhook.MUTATE_REQUIRED)
 
     @property
     def by_namespace(self) -> bool:
-        return self in (Seat.MUTATE_REQUIRED, Seat.VALIDATE_REQUIRED)
+        return self in (Webhook.MUTATE_REQUIRED, Webhook.VALIDATE_REQUIRED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,12 +65,12 @@ class AdmissionReview:
     namespace: str
     name: str
     dry_run: bool
-    object: Node
-    old: Node
+    object: JsonNode
+    old: JsonNode
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class AdmissionAnswer:
     """The answer to a request. ``status`` is the HTTP status.
 
     It is 200 whenever the request's uid could be read, because the API server ignores the body of other answers.
@@ -85,12 +85,12 @@ class Answer:
     error: KeyquorumError | None = field(default=None)
 
 
-def answer(settings: Settings, seat: Seat, body: bytes) -> Answer:
+def answer(settings: AdmissionSettings, seat: Webhook, body: bytes) -> AdmissionAnswer:
     """Decides about a request. Gives a denial, not an exception, for an invalid ``body``."""
     uid = ""
     try:
         parsed = loads(body, "the AdmissionReview", max_bytes=MAX_REVIEW, max_depth=_MAX_DEPTH, max_digits=_MAX_DIGITS)
-        root = Node(parsed, "")
+        root = JsonNode(parsed, "")
         uid = _uid(root)
         review = parse_review(root)
         patch, findings = _decide(settings, seat, review)
@@ -102,10 +102,10 @@ def answer(settings: Settings, seat: Seat, body: bytes) -> Answer:
     if patch:
         response["patchType"] = "JSONPatch"
         response["patch"] = base64.b64encode(json.dumps(patch, separators=(",", ":")).encode()).decode()
-    return Answer(200, _document(response), "patched" if patch else "allowed", review=review)
+    return AdmissionAnswer(200, _document(response), "patched" if patch else "allowed", review=review)
 
 
-def parse_review(root: Node) -> AdmissionReview:
+def parse_review(root: JsonNode) -> AdmissionReview:
     """Reads a request. Raises :class:`MalformedError`, which names the wrong field and the expected value."""
     _literal(root.child("apiVersion"), "admission.k8s.io/v1")
     _literal(root.child("kind"), "AdmissionReview")
@@ -126,8 +126,8 @@ def parse_review(root: Node) -> AdmissionReview:
         namespace=request.child("namespace").text(),
         name=request.child("name").text(),
         dry_run=request.child("dryRun").flag(),
-        object=Node(request.child("object").value, ""),
-        old=Node(request.child("oldObject").value, ""),
+        object=JsonNode(request.child("object").value, ""),
+        old=JsonNode(request.child("oldObject").value, ""),
     )
     for name, needed in (("object", ("CREATE", "UPDATE")), ("oldObject", ("UPDATE", "DELETE"))):
         part = request.child(name)
@@ -137,7 +137,9 @@ def parse_review(root: Node) -> AdmissionReview:
     return review
 
 
-def _decide(settings: Settings, seat: Seat, review: AdmissionReview) -> tuple[list[dict[str, Any]], list[PodFinding]]:
+def _decide(
+    settings: AdmissionSettings, seat: Webhook, review: AdmissionReview
+) -> tuple[list[dict[str, Any]], list[PodFinding]]:
     """Returns the patch and the findings. Raises :class:`MalformedError`."""
     if review.operation == "CONNECT":
         return [], _session(seat, review)
@@ -161,7 +163,7 @@ def _decide(settings: Settings, seat: Seat, review: AdmissionReview) -> tuple[li
     return [], judge(settings, now, before, seat.by_namespace)
 
 
-def _session(seat: Seat, review: AdmissionReview) -> list[PodFinding]:
+def _session(seat: Webhook, review: AdmissionReview) -> list[PodFinding]:
     """Refuses all sessions (exec, attach, …) with pods in a namespace that requires attestation.
 
     In other namespaces, sessions are allowed: the request does not contain the pod, so that its mark is not known here.
@@ -172,7 +174,7 @@ def _session(seat: Seat, review: AdmissionReview) -> list[PodFinding]:
     return [PodFinding(Rule.SESSION, "request.subResource", message, "no session", review.subresource)]
 
 
-def denial(uid: str, error: KeyquorumError) -> Answer:
+def denial(uid: str, error: KeyquorumError) -> AdmissionAnswer:
     """Returns the denial of a request that could not be read or judged."""
     code = 400
     if error.reason is Reason.TOO_LARGE:
@@ -182,10 +184,10 @@ def denial(uid: str, error: KeyquorumError) -> Answer:
     message = printable(str(error))[:2000]
     status = {"status": "Failure", "reason": str(error.reason), "code": code, "message": message}
     document = _document({"uid": uid, "allowed": False, "status": status})
-    return Answer(200 if uid else code, document, "malformed", error=error)
+    return AdmissionAnswer(200 if uid else code, document, "malformed", error=error)
 
 
-def _refusal(review: AdmissionReview, findings: list[PodFinding]) -> Answer:
+def _refusal(review: AdmissionReview, findings: list[PodFinding]) -> AdmissionAnswer:
     shown = "; ".join(str(each) for each in findings[:_MAX_SHOWN])
     if len(findings) > _MAX_SHOWN:
         shown += f"; and {len(findings) - _MAX_SHOWN} more"
@@ -205,25 +207,25 @@ def _refusal(review: AdmissionReview, findings: list[PodFinding]) -> Answer:
         "details": {"name": review.name, "kind": review.kind, "causes": causes},
     }
     document = _document({"uid": review.uid, "allowed": False, "status": status})
-    return Answer(200, document, "refused", tuple(findings), review)
+    return AdmissionAnswer(200, document, "refused", tuple(findings), review)
 
 
 def _document(response: dict[str, Any]) -> dict[str, Any]:
     return {"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}
 
 
-def _uid(root: Node) -> str:
+def _uid(root: JsonNode) -> str:
     uid = root.at("request", "uid")
     if not _UID.fullmatch(uid.text()):
         _bad(uid, "1 to 128 letters, digits and dashes")
     return uid.text()
 
 
-def _literal(node: Node, expected: str) -> None:
+def _literal(node: JsonNode, expected: str) -> None:
     if node.text() != expected:
         _bad(node, expected)
 
 
-def _bad(node: Node, expected: str) -> None:
+def _bad(node: JsonNode, expected: str) -> None:
     actual = node.text()[:100] if isinstance(node.value, str) else "nothing"
     raise MalformedError(Reason.MALFORMED, f"bad field {node.path}", expected=expected, actual=actual)

@@ -16,9 +16,9 @@ from typing import Final
 import uvicorn
 from cryptography import x509
 
-from keyquorum_admission.config import ListenConfig, Settings, read_file
+from keyquorum_admission.config import AdmissionSettings, ListenConfig, read_file
 from keyquorum_admission.logs import logger
-from keyquorum_admission.metrics import Metrics
+from keyquorum_admission.metrics import AdmissionMetrics
 from keyquorum_admission.service import admission_app
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 
@@ -30,7 +30,7 @@ _MAX_PEM: Final = 64 << 10
 _log = logger()
 
 
-class Certificate:
+class ReloadingCertificate:
     """A TLS context that follows its files: after a change, new connections get the new certificate.
 
     The previous certificate stays in use while the new files are invalid, or while only one of them has changed.
@@ -93,13 +93,13 @@ def _no_passphrase() -> str:
     raise ValueError("the TLS key is encrypted; use a key without a passphrase")
 
 
-async def serve(listen: ListenConfig, settings: Settings, ready: Callable[[str], None]) -> None:
+async def serve(listen: ListenConfig, settings: AdmissionSettings, ready: Callable[[str], None]) -> None:
     """Runs the webhook until SIGTERM or SIGINT. SIGHUP loads new TLS files at once. Calls ``ready`` with its URL.
 
-    Raises :class:`UnavailableError` if the address is not available, and the errors of :class:`Certificate`.
+    Raises :class:`UnavailableError` if the address is not available, and the errors of :class:`ReloadingCertificate`.
     """
-    metrics = Metrics()
-    certificate = Certificate(listen.certificate, listen.key)
+    metrics = AdmissionMetrics()
+    certificate = ReloadingCertificate(listen.certificate, listen.key)
     metrics.certificate_expires.set(certificate.expires)
     listener = _listen(listen)
     config = uvicorn.Config(
@@ -138,7 +138,9 @@ def _end(server: uvicorn.Server) -> None:
     server.should_exit = True
 
 
-async def _follow(certificate: Certificate, metrics: Metrics, seconds: int, asked: asyncio.Event) -> None:
+async def _follow(
+    certificate: ReloadingCertificate, metrics: AdmissionMetrics, seconds: int, asked: asyncio.Event
+) -> None:
     """Look for new files every few seconds, and when ``asked``."""
     while True:
         with contextlib.suppress(TimeoutError):

@@ -12,10 +12,10 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from keyquorum_admission.config import Settings
+from keyquorum_admission.config import AdmissionSettings
 from keyquorum_admission.logs import logger
-from keyquorum_admission.metrics import Metrics
-from keyquorum_admission.review import MAX_REVIEW, Answer, Seat, answer, denial
+from keyquorum_admission.metrics import AdmissionMetrics
+from keyquorum_admission.review import MAX_REVIEW, AdmissionAnswer, Webhook, answer, denial
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError, failure
 
 _BODY_SECONDS: Final = 10.0
@@ -23,11 +23,11 @@ _METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _log = logger()
 
 
-def admission_app(settings: Settings, metrics: Metrics) -> Starlette:
+def admission_app(settings: AdmissionSettings, metrics: AdmissionMetrics) -> Starlette:
     """Returns the application: ``POST /v1/{mutate,validate}[/required]``, ``GET /healthz`` and ``GET /metrics``."""
 
     async def review(request: Request) -> Response:
-        seat = Seat(request.url.path.removeprefix("/v1/"))
+        seat = Webhook(request.url.path.removeprefix("/v1/"))
         try:
             body = await _body(request)
         except KeyquorumError as error:
@@ -46,14 +46,14 @@ def admission_app(settings: Settings, metrics: Metrics) -> Starlette:
 
     return Starlette(
         routes=[
-            *(Route(f"/v1/{seat}", review, methods=["POST"]) for seat in Seat),
+            *(Route(f"/v1/{seat}", review, methods=["POST"]) for seat in Webhook),
             Route("/healthz", healthz),
             Route("/metrics", show_metrics),
         ]
     )
 
 
-def _judged(settings: Settings, metrics: Metrics, seat: Seat, body: bytes) -> Answer:
+def _judged(settings: AdmissionSettings, metrics: AdmissionMetrics, seat: Webhook, body: bytes) -> AdmissionAnswer:
     started = time.perf_counter()
     try:
         return answer(settings, seat, body)
@@ -88,7 +88,7 @@ async def _body(request: Request) -> bytes:
     return bytes(data)
 
 
-def _tell(seat: Seat, given: Answer) -> None:
+def _tell(seat: Webhook, given: AdmissionAnswer) -> None:
     review = given.review
     if given.error is not None:
         _log.warning("review.malformed", seat=str(seat), reason=str(given.error.reason), message=given.error.message)

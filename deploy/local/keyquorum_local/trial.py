@@ -36,9 +36,9 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE, read_secrets
 from keyquorum_core.job.manifest import Manifest, Subject
-from keyquorum_gpu_worker.agent.contents import Contents
+from keyquorum_gpu_worker.agent.contents import ServiceContents
 from keyquorum_gpu_worker.agent.trial import try_service
-from keyquorum_gpu_worker.attempt.outputs import Outputs
+from keyquorum_gpu_worker.attempt.outputs import JobOutputs
 from keyquorum_gpu_worker.attempt.trial import try_job
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_runtime.disk.files import read_bytes
@@ -112,7 +112,7 @@ def _require_empty(out: Path) -> None:
         raise RefusedError(Reason.EXISTS, f"{out} is not empty", next_step=f"Give --out a new folder. {_TRUST}")
 
 
-def _save(made: Outputs, out: Path) -> None:
+def _save(made: JobOutputs, out: Path) -> None:
     try:
         out.mkdir(parents=True, exist_ok=True)
         for name, (file, _, _) in made.files.items():
@@ -139,7 +139,7 @@ def service_trial(
     for file in found.files:
         with file.open() as opened:
             code[file.name] = (opened.read(), file.executable)
-    contents = Contents(read_secrets(code.pop(SECRETS)[0], manifest.service.secrets), code, manifest)
+    contents = ServiceContents(read_secrets(code.pop(SECRETS)[0], manifest.service.secrets), code, manifest)
     _announce_installation(manifest, note)
     return _in_child(lambda: try_service(manifest, contents, samples, seconds, network=trust), _text(show))
 

@@ -44,7 +44,7 @@ class ConfinedCommand:
         uid, gid = (os.geteuid(), os.getegid()) if self.user is None else (self.user, self.user)
         texts = {"/etc/passwd": f"service:x:{uid}:{gid}::/tmp:/bin/sh\n", "/etc/group": f"service:x:{gid}:\n"}
         kernel.unshare(kernel.CLONE_NEWNS | kernel.CLONE_NEWIPC)
-        view = own_root.View([*readable, *devices], {INSIDE: self.files}, {}, texts, "", MEMORY // 4)
+        view = own_root.FileSystemView([*readable, *devices], {INSIDE: self.files}, {}, texts, "", MEMORY // 4)
         if not own_root.replace_root(view, hide_sockets=landlock.landlock_abi() < landlock.SOCKETS_ABI):
             raise OSError(errno.ENOSYS, "the machine's UNIX sockets cannot be hidden without overlayfs")
         kernel.mount_proc(thread_names=True)

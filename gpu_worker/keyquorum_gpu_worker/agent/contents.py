@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from keyquorum_core.datasets.parts import Parts
+from keyquorum_core.datasets.parts import DataSetParts
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE, Secret, read_secrets
@@ -20,7 +20,7 @@ from keyquorum_core.job.private import reveal
 from keyquorum_core.job.service import MAX_BUNDLE, PACKAGES_MOUNT
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.agent.settings import Access, Placement
+from keyquorum_gpu_worker.agent.settings import FileAccess, Placement
 from keyquorum_gpu_worker.coordinator.data_download import read_body
 from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.streaming.mounting import mount_data_set
@@ -29,7 +29,7 @@ from keyquorum_runtime.system.logs import logger
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Contents:
+class ServiceContents:
     """A decrypted bundle. ``code`` has the bytes of each file, and whether it is executable."""
 
     secrets: Mapping[str, Secret]
@@ -38,7 +38,7 @@ class Contents:
     """With its private part, if it has one."""
 
 
-def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBinding) -> Contents:
+def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBinding) -> ServiceContents:
     """Raises ``ARTIFACT``, ``BUNDLE``, and ``DIGEST`` unless the files are exactly the manifest's subjects."""
     key, limits = service.key_from(root).purpose_key("bundle"), BundleLimits(max_total_bytes=MAX_BUNDLE)
     with DecryptingReader(key, io.BytesIO(bundle), binding(service.job_id, "bundle")) as reader:
@@ -51,10 +51,10 @@ def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBind
         expected = {name: digest for name, digest in expected.items() if not name.startswith(SOFTWARE)}
     if digests != expected or SECRETS not in files:
         raise RefusedError(Reason.DIGEST, "the service's files are not those that its manifest names")
-    return Contents(read_secrets(files.pop(SECRETS)[0], manifest.service.secrets), files, manifest)
+    return ServiceContents(read_secrets(files.pop(SECRETS)[0], manifest.service.secrets), files, manifest)
 
 
-def placements(manifest: Manifest, listed: Sequence[Placement] | None, access: Access) -> Sequence[Placement]:
+def placements(manifest: Manifest, listed: Sequence[Placement] | None, access: FileAccess) -> Sequence[Placement]:
     """The ``listed`` files, or else all. Raises ``NOT_FOUND`` for one that the service does not have."""
     known = [Placement("secret", name, f"secrets/{name}", access) for name in manifest.service.secrets]
     known += [Placement("data", mount[1:], f"data{mount}", access) for mount in manifest.options.data]
@@ -69,8 +69,8 @@ def placements(manifest: Manifest, listed: Sequence[Placement] | None, access: A
 async def write_files(
     top: Path,
     files: Sequence[Placement],
-    contents: Contents,
-    parts: Parts,
+    contents: ServiceContents,
+    parts: DataSetParts,
     leasing: Leasing,
     failed: Callable[[KeyquorumError], None],
 ) -> None:
@@ -122,7 +122,7 @@ def _wait(error: KeyquorumError) -> None:
     logger().warning("waiting for a data set", **error.as_dict())
 
 
-def write_code(top: Path, contents: Contents, access: Access) -> None:
+def write_code(top: Path, contents: ServiceContents, access: FileAccess) -> None:
     top.mkdir()
     for name, (data, executable) in contents.code.items():
         (top / name).parent.mkdir(parents=True, exist_ok=True)
@@ -131,7 +131,7 @@ def write_code(top: Path, contents: Contents, access: Access) -> None:
     _hand_over(top, access)
 
 
-def _hand_over(target: Path, access: Access) -> None:
+def _hand_over(target: Path, access: FileAccess) -> None:
     """Users who may read a folder or a program may also enter or execute it."""
     for path in (*target.rglob("*"), target):
         path.chmod(access.mode | ((access.mode & 0o444) >> 2 if path.stat().st_mode & 0o100 else 0))

@@ -19,7 +19,7 @@ _PRIVATE: Final = "/dev/shm"  # noqa: S108 - a new file system hides it
 
 
 @dataclass(frozen=True, slots=True)
-class Folder:
+class ServiceFolder:
     """The agent uses only ``socket`` and names that begin with ``files`` in ``path``."""
 
     path: Path
@@ -47,7 +47,7 @@ class Folder:
         return self.path / SOCKET
 
     @staticmethod
-    def shared(path: Path) -> Folder:
+    def shared(path: Path) -> ServiceFolder:
         """Lock a folder until this process and its keeper have ended, and erase what an earlier agent left."""
         if (kind := file_system_of(path)) not in ("tmpfs", "ramfs"):
             step = "Set `folder` in agent.toml to a folder on a tmpfs."
@@ -60,12 +60,12 @@ class Folder:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise StateError(Reason.EXISTS, f"another agent uses {path}", next_step=step) from None
-        folder = Folder(path.resolve())
+        folder = ServiceFolder(path.resolve())
         folder.erase()
         return folder
 
     @staticmethod
-    def private() -> Folder:
+    def private() -> ServiceFolder:
         """A file system that only this process and its children see. The kernel frees it when they have ended."""
         uid, gid = os.geteuid(), os.getegid()
         try:
@@ -82,7 +82,7 @@ class Folder:
                 actual=error.strerror,
                 next_step="Give it CAP_SYS_ADMIN, or allow user namespaces. In a container, use `agent run`.",
             ) from None
-        return Folder(Path(_PRIVATE))
+        return ServiceFolder(Path(_PRIVATE))
 
     def erase_files(self) -> None:
         """Erase the present version's files before ``next_files`` is complete."""

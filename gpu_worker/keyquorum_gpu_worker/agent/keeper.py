@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import Final, NoReturn
 
 from keyquorum_gpu_worker.agent.confinement import ConfinedCommand
-from keyquorum_gpu_worker.agent.folder import Folder
+from keyquorum_gpu_worker.agent.folder import ServiceFolder
 from keyquorum_gpu_worker.jail import kernel
 
 _LOOK_SECONDS: Final = 1.0  # select() does not count the time of a suspension
@@ -28,7 +28,7 @@ _DYING_SECONDS: Final = 10  # a killed process needs time to give back much memo
 _LAST_LINES_SECONDS: Final = 5
 
 
-def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
+def start_watchdog(folder: ServiceFolder, *, for_command: bool) -> socket.socket:
     """Returns a connection on which the keeper sends ``status``, ``stopped`` or ``error``. No thread may run yet."""
     ours, theirs = socket.socketpair()
     if child := os.fork():
@@ -43,7 +43,7 @@ def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
             _hide_output_files(theirs)
             kernel.unshare(kernel.CLONE_NEWPID)
         if not os.fork():
-            _Keeper(theirs).run(folder)
+            _KeyAgent(theirs).run(folder)
     except Exception as error:
         _say(theirs, error=str(error) if isinstance(error, OSError) else type(error).__name__)
     finally:
@@ -98,7 +98,7 @@ def _now() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class _Keeper:
+class _KeyAgent:
     def __init__(self, agent: socket.socket) -> None:
         self._agent = agent
         self._until, self._stop_seconds = math.inf, 0
@@ -109,7 +109,7 @@ class _Keeper:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, signal.SIG_IGN)
 
-    def run(self, folder: Folder) -> None:
+    def run(self, folder: ServiceFolder) -> None:
         try:
             self._watch()
         finally:

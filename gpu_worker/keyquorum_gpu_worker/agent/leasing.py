@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
-from keyquorum_core.datasets.parts import DataInput, Parts, SameKeys, job_inputs
+from keyquorum_core.datasets.parts import DataInput, DataSetParts, SameKeys, job_inputs
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest, job_id, open_manifest, peek_manifest, subject
 from keyquorum_core.operators.roster import Roster
@@ -18,7 +18,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.documents import rules_of
 from keyquorum_gpu_worker.coordinator.key_release import gather
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
@@ -67,7 +67,7 @@ class Leasing:
         """Why the latest request for a lease has failed, or has no quorum yet. None after a lease."""
         self._starting = True
         self._report_now = asyncio.Event()
-        self.link = Link(self.config, self._rosters.current, load_tls(config))
+        self.link = CoordinatorLink(self.config, self._rosters.current, load_tls(config))
         self._stub = ServicesStub(self.link.channel)
 
     @property
@@ -92,7 +92,7 @@ class Leasing:
         self._keys = JobKeys.generate(suite_of(self.manifest.owner_hpke))
         return to_verify(answer).bundle
 
-    async def lease(self) -> tuple[Parts, QuorumLease]:
+    async def lease(self) -> tuple[DataSetParts, QuorumLease]:
         """Attest, and get the keys of the bundle and of the data sets. Raises the errors of :func:`gather`."""
         try:
             leased = await self._lease()
@@ -102,14 +102,14 @@ class Leasing:
         self.problem = None
         return leased
 
-    async def _lease(self) -> tuple[Parts, QuorumLease]:
+    async def _lease(self) -> tuple[DataSetParts, QuorumLease]:
         manifest, service_id, asked_at = self.manifest, self.binding.job_id, boottime()
         await self._follow_roster()
         link, roster = self.link, self._rosters.current
         await self._collateral.follow(link, roster)
         supplied = to_verify(await link.unary(self._stub.GetData, GetJobDataRequest(job_id=service_id)))
         inputs = job_inputs(manifest, [DataInput(each.header, each.grant) for each in supplied.data])
-        parts = Parts(inputs, gives_key=True)
+        parts = DataSetParts(inputs, gives_key=True)
         if tuple(each.digest for each in parts.headers[1:]) != manifest.options.data_sets:
             raise RefusedError(Reason.DIGEST, "the coordinator sent headers of other data sets than the service names")
         await protocol_of(roster).confirm(link, self._rules, roster)

@@ -24,21 +24,21 @@ from keyquorum_core.release.answers import in_words
 from keyquorum_core.times import moment
 from keyquorum_gpu_worker.agent.confinement import INSIDE, ConfinedCommand
 from keyquorum_gpu_worker.agent.contents import (
-    Contents,
+    ServiceContents,
     open_bundle,
     placements,
     write_code,
     write_files,
 )
-from keyquorum_gpu_worker.agent.folder import Folder
+from keyquorum_gpu_worker.agent.folder import ServiceFolder
 from keyquorum_gpu_worker.agent.footprint import return_memory
 from keyquorum_gpu_worker.agent.http_interface import SecretServer
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.agent.packages import ServicePackages, require_python
 from keyquorum_gpu_worker.agent.port import CommandPort
-from keyquorum_gpu_worker.agent.settings import Access, Settings
+from keyquorum_gpu_worker.agent.settings import AgentSettings, FileAccess
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.coordinator.channels import ChannelEnd, Program
+from keyquorum_gpu_worker.coordinator.channels import ChannelEnd, ChannelTarget
 from keyquorum_gpu_worker.jail.specification import PATH, choose_user, device_groups, gpu_devices, interpreter_folders
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, boottime, keep
 from keyquorum_runtime.system.children import child_environment
@@ -80,7 +80,7 @@ def _for_owner(error: Exception) -> str:
 
 
 def command_of(
-    manifest: Manifest, asked: Exec, contents: Contents, files: Path, user: int | None, packages: Path | None
+    manifest: Manifest, asked: Exec, contents: ServiceContents, files: Path, user: int | None, packages: Path | None
 ) -> ConfinedCommand:
     """``packages`` is the virtual environment with the service's wheels."""
     programs = os.path.dirname(sys.executable) if packages is None else packages / "bin"
@@ -111,7 +111,7 @@ def command_of(
 class AgentSession:
     """``asked`` is None for ``agent run``."""
 
-    def __init__(self, settings: Settings, folder: Folder, asked: Exec | None) -> None:
+    def __init__(self, settings: AgentSettings, folder: ServiceFolder, asked: Exec | None) -> None:
         self._settings = settings
         self._folder = folder
         self._asked = asked
@@ -256,7 +256,7 @@ class AgentSession:
         _require_allowed(manifest, asked, None if manifest.options.private else manifest.entrypoint)
         require_python(manifest)
         user = None if asked is None else choose_user(top)
-        access = settings.access if asked is None else Access(user or -1, user or -1)
+        access = settings.access if asked is None else FileAccess(user or -1, user or -1)
         wanted = settings.files if asked is None else None
         if not manifest.options.private:  # a mistake in agent.toml then causes no release
             placements(manifest, wanted, access)
@@ -339,7 +339,9 @@ class AgentSession:
             leasing.report(starting=False)
             await channels.run()
 
-        program = Program(leasing.binding, leasing.recipient, None, port.connect, lambda: lease.over or self._over())
+        program = ChannelTarget(
+            leasing.binding, leasing.recipient, None, port.connect, lambda: lease.over or self._over()
+        )
         self._channels = ChannelEnd(leasing.link, lambda: leasing.roster, program, self._renew_now)
         self._spawn(serve(self._channels))
         self._serving = self._tasks[-1]

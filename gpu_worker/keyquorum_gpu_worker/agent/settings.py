@@ -25,7 +25,7 @@ _PATH: Final = re.compile(r"\w[\w.-]{0,127}(/\w[\w.-]{0,127}){0,7}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class FileAccess:
     """The users who may read a file. -1 is the agent's own user or group."""
 
     owner: int = -1
@@ -40,26 +40,26 @@ class Placement:
     kind: str
     name: str
     path: str
-    access: Access
+    access: FileAccess
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class AgentSettings:
     """``access`` is for the socket, and the default for files. Without ``files``, everything is written."""
 
     service: str = ""
     instance: str = field(default_factory=socket.gethostname)
     folder: Path = FOLDER
     listen: tuple[str, int] | None = None
-    access: Access = field(default_factory=Access)
+    access: FileAccess = field(default_factory=FileAccess)
     files: tuple[Placement, ...] | None = None
 
 
-def parse_settings(data: bytes, base: Path) -> Settings:
+def parse_settings(data: bytes, base: Path) -> AgentSettings:
     """Raises :class:`MalformedError`."""
     fields = parse_toml(data, FILE)
     given: dict[str, Any] = {name: fields.text(name) for name in ("service", "instance") if name in fields}
-    access = _access(fields, Access())
+    access = _access(fields, FileAccess())
     if "folder" in fields:
         given["folder"] = base / fields.text("folder")
     if "listen" in fields:
@@ -71,7 +71,7 @@ def parse_settings(data: bytes, base: Path) -> Settings:
             if sum(other.startswith(path) for other in paths) > 1:
                 raise _bad("path", "paths that do not overlap", path[:-1])
     fields.done()
-    return Settings(**given, access=access)
+    return AgentSettings(**given, access=access)
 
 
 def _bad(name: str, expected: str, actual: object) -> MalformedError:
@@ -88,7 +88,7 @@ def _loopback(text: str) -> tuple[str, int]:
     raise _bad("listen", "a loopback address with a port, such as 127.0.0.1:8006", text)
 
 
-def _placement(table: object, default: Access) -> Placement:
+def _placement(table: object, default: FileAccess) -> Placement:
     fields = Fields(table, f"{FILE}: [[files]]")
     kind = "data" if "data" in fields else "secret"
     found = Placement(kind, fields.text(kind), fields.text("path"), _access(fields, default))
@@ -98,7 +98,7 @@ def _placement(table: object, default: Access) -> Placement:
     return found
 
 
-def _access(fields: Fields, default: Access) -> Access:
+def _access(fields: Fields, default: FileAccess) -> FileAccess:
     def number(name: str, look_up: Callable[[str], tuple[Any, ...]], otherwise: int) -> int:
         if name not in fields:
             return otherwise
@@ -114,4 +114,4 @@ def _access(fields: Fields, default: Access) -> Access:
     if not isinstance(mode, str) or not re.fullmatch("0?[0-7]{3}", mode):
         raise _bad("mode", 'octal digits in quotation marks, such as "0440"', mode)
     owner, group = number("owner", pwd.getpwnam, default.owner), number("group", grp.getgrnam, default.group)
-    return Access(owner, group, int(mode, 8))
+    return FileAccess(owner, group, int(mode, 8))

@@ -14,12 +14,12 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.agent.contents import Contents, write_code
-from keyquorum_gpu_worker.agent.folder import Folder
-from keyquorum_gpu_worker.agent.keeper import start_keeper
+from keyquorum_gpu_worker.agent.contents import ServiceContents, write_code
+from keyquorum_gpu_worker.agent.folder import ServiceFolder
+from keyquorum_gpu_worker.agent.keeper import start_watchdog
 from keyquorum_gpu_worker.agent.packages import ServicePackages, require_python
 from keyquorum_gpu_worker.agent.session import Exec, command_of
-from keyquorum_gpu_worker.agent.settings import Access
+from keyquorum_gpu_worker.agent.settings import FileAccess
 from keyquorum_gpu_worker.attempt.trial import copy_sample
 from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.specification import choose_user
@@ -30,7 +30,7 @@ _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1  # netdevice(7)
 
 
 def try_service(
-    manifest: Manifest, contents: Contents, samples: Mapping[str, Path], seconds: float, *, network: bool
+    manifest: Manifest, contents: ServiceContents, samples: Mapping[str, Path], seconds: float, *, network: bool
 ) -> int | None:
     """Returns the command's exit status, or None if it was stopped after ``seconds``. Raises :class:`KeyquorumError`.
 
@@ -39,12 +39,12 @@ def try_service(
     """
     require_python(manifest)
     os.umask(0o022)
-    folder = Folder.private()
+    folder = ServiceFolder.private()
     if not network:
         kernel.unshare(kernel.CLONE_NEWNET)
         with socket.socket() as control:
             fcntl.ioctl(control, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
-    with start_keeper(folder, for_command=True) as keeper, keeper.makefile("rw") as lines:
+    with start_watchdog(folder, for_command=True) as keeper, keeper.makefile("rw") as lines:
         top, user = folder.files, choose_user(folder.files)
         top.mkdir()
         writer = FileWriter(top, user)
@@ -53,7 +53,7 @@ def try_service(
         for mount, sample in samples.items():
             (top / "data").mkdir(exist_ok=True)
             copy_sample(sample, top / f"data{mount}", user)
-        write_code(top / "code", contents, Access(user or -1, user or -1))
+        write_code(top / "code", contents, FileAccess(user or -1, user or -1))
         packages = None
         if manifest.options.packages:
             packages = ServicePackages(folder.packages).provide(top, manifest, user, threading.Event(), logs=True)

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.attachments import NO_DIGEST, SHARED, SHARED_KIND, SharedBundle, StoredPart
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.private import MAX_PRIVATE, find_private, reveal
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.transfer import download_through
 from keyquorum_runtime.caller.transfer import Waits
@@ -37,7 +37,7 @@ class StoredBundle:
     key: bytes = field(repr=False)
     bound: bytes
 
-    async def read(self, link: Link, consume: Callable[[bytes, Source, bytes], T], waits: Waits) -> T:
+    async def read(self, link: CoordinatorLink, consume: Callable[[bytes, ByteSource, bytes], T], waits: Waits) -> T:
         """Run ``consume(key, ciphertext, bound)`` during the download. Raises as :func:`download_through`."""
         if self.kind == "bundle" and 0 < len(self.documents.bundle) == self.size:
             if self.size <= _AT_ONCE:
@@ -64,7 +64,7 @@ def _own_bundle(documents: JobDocuments, key: DerivedKey) -> StoredBundle:
     )
 
 
-async def revealed(link: Link, documents: JobDocuments, key: DerivedKey, waits: Waits) -> JobDocuments:
+async def revealed(link: CoordinatorLink, documents: JobDocuments, key: DerivedKey, waits: Waits) -> JobDocuments:
     """The documents with the whole manifest. Raises :class:`KeyquorumError`."""
     if not documents.manifest.options.private:
         return documents
@@ -72,7 +72,7 @@ async def revealed(link: Link, documents: JobDocuments, key: DerivedKey, waits: 
     return replace(documents, manifest=reveal(documents.manifest, part))
 
 
-async def find_bundle(link: Link, documents: JobDocuments, key: DerivedKey, waits: Waits) -> StoredBundle:
+async def find_bundle(link: CoordinatorLink, documents: JobDocuments, key: DerivedKey, waits: Waits) -> StoredBundle:
     """The caller must compare the files with the job's own manifest. Raises :class:`KeyquorumError`."""
     own = _own_bundle(documents, key)
     other = documents.manifest.options.folder_of
@@ -93,7 +93,7 @@ def stored_apart(documents: JobDocuments, parts: Mapping[str, StoredPart]) -> li
     ]
 
 
-def _reference(key: bytes, source: Source, bound: bytes) -> SharedBundle:
+def _reference(key: bytes, source: ByteSource, bound: bytes) -> SharedBundle:
     with DecryptingReader(key, source, bound) as reader:
         files = {file.name: file.reader.readall() for file in read_bundle(reader, _REFERENCE)}
     if SHARED not in files:

@@ -6,7 +6,7 @@ import asyncio
 import socket
 
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.coordinator.channels import ChannelEnd, Program
+from keyquorum_gpu_worker.coordinator.channels import ChannelEnd, ChannelTarget
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease
@@ -23,7 +23,7 @@ class JobChannel:
         self.roster = around.roster
         """The newest one. It names the coordinators' certificates."""
         owner_key = documents.manifest.owner_hpke
-        program = Program(documents.binding, keys.recipient, owner_key, self._accept, lambda: lease.over)
+        program = ChannelTarget(documents.binding, keys.recipient, owner_key, self._accept, lambda: lease.over)
         self.end = ChannelEnd(around.link, lambda: self.roster, program, renew_now)
 
     def serve(self, listener: socket.socket) -> None:

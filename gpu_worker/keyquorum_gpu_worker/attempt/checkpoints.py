@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
-from keyquorum_gpu_worker.attempt.snapshot import MAX_ENTRIES, ChangedError, Listing, Snapshots
+from keyquorum_gpu_worker.attempt.snapshot import MAX_ENTRIES, CheckpointSnapshots, FilesChangedError, Listing
 from keyquorum_gpu_worker.attempt.steps import TrainingSteps
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
@@ -31,7 +31,7 @@ _ADVICE: Final = {
 }
 
 
-class _IncompleteStepError(ChangedError):
+class _IncompleteStepError(FilesChangedError):
     """The job is in the middle of writing a step."""
 
 
@@ -39,7 +39,7 @@ class Checkpoints:
     """The checkpoints of one attempt. The coordinator reads the texts for ``tell``, so they name no files."""
 
     def __init__(
-        self, around: Surroundings, documents: JobDocuments, snapshots: Snapshots, tell: Callable[[str], None]
+        self, around: Surroundings, documents: JobDocuments, snapshots: CheckpointSnapshots, tell: Callable[[str], None]
     ) -> None:
         self._with = around
         self._job_id = documents.job_id
@@ -91,7 +91,7 @@ class Checkpoints:
             try:
                 if await self._save_once(spool):
                     pause, restless = _SHORTEST_PAUSE, 0
-            except ChangedError as error:
+            except FilesChangedError as error:
                 restless += 1
                 if restless == _RESTLESS_TRIES and isinstance(error, _IncompleteStepError):
                     self._tell("the checkpoint waits until the program has written all files of its newest step")

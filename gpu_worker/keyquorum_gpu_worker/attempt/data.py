@@ -10,12 +10,12 @@ from pathlib import Path
 
 from keyquorum_core.datasets.grant import Grant, needs_grant
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.datasets.parts import DataInput, Parts, SameKeys, inputs_digest, job_inputs
+from keyquorum_core.datasets.parts import DataInput, DataSetParts, SameKeys, inputs_digest, job_inputs
 from keyquorum_core.datasets.review import Reviewer
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.attempt.outputs import Outputs
+from keyquorum_gpu_worker.attempt.outputs import JobOutputs
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.coordinator.data_download import read_body
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
@@ -39,7 +39,7 @@ class JobData:
         self._with = around
         self._asked = False
         self.same_keys = SameKeys()
-        self._first: Parts | None = None
+        self._first: DataSetParts | None = None
         self.granted = False
         """Whether the job reads data of another owner."""
         self.spends_run = False
@@ -56,7 +56,7 @@ class JobData:
         self.inputs = b""
         """The digest of the headers and grants of the first release."""
 
-    async def parts(self, documents: JobDocuments) -> Parts | None:
+    async def parts(self, documents: JobDocuments) -> DataSetParts | None:
         """The collector for the next release. It gets parts only if custodians have checked exactly these grants."""
         link, options, supplied = self._with.link, documents.manifest.options, []
         if options.data:
@@ -67,7 +67,7 @@ class JobData:
         elif not options.sealed_key:
             return None
         inputs = job_inputs(documents.manifest, supplied)
-        parts = await asyncio.to_thread(Parts, inputs, gives_key=bool(options.sealed_key))
+        parts = await asyncio.to_thread(DataSetParts, inputs, gives_key=bool(options.sealed_key))
         # Otherwise the coordinator could seal other data itself, and let a corrupt custodian answer with its parts.
         if tuple(each.digest for each in parts.headers[parts.gives_key :]) != options.data_sets:
             raise RefusedError(Reason.DIGEST, "the coordinator sent headers of other data sets than the manifest names")
@@ -109,7 +109,7 @@ class JobData:
         """Whether nothing that the job chose may leave, other than in its result."""
         return self.limits is not None or bool(self.reviewers)
 
-    def require_jail(self) -> None:
+    def require_sandbox(self) -> None:
         """Raises :class:`RefusedError` (``UNSUPPORTED``) if this worker's jail cannot enforce the grants' limits."""
         if not self.restricted:
             return
@@ -212,20 +212,20 @@ class JobData:
             run.reason = "" if run.outcome == "completed" else "a grant withholds the details"
         return run
 
-    def allowed(self, outputs: Outputs) -> Outputs:
+    def allowed(self, outputs: JobOutputs) -> JobOutputs:
         """The outputs that may leave. Under limits, nothing is said about the others."""
         if self.limits is None:
             return outputs
         # The grantee can stop a job between two reviewed steps, by cancelling it or by starving it.
         if not self._completed:
-            return Outputs({}, "", too_large=False)
+            return JobOutputs({}, "", too_large=False)
         # The host could let a read fail, and no note would say that the result lacks a file.
         if outputs.disk_failed:
             raise UnavailableError(Reason.STORAGE, "the job's output cannot be read")
         files = {name: (path, size, False) for name, (path, size, _) in outputs.files.items() if name in self.limits}
         if any(size > self.limits[name] for name, (_, size, _) in files.items()):
             raise RefusedError(Reason.TOO_LARGE, "an output is larger than a grant allows")
-        return Outputs(files, "", too_large=False)
+        return JobOutputs(files, "", too_large=False)
 
 
 def _is_under_grant(header: DataSetHeader, given: DataInput, manifest: Manifest) -> bool:
@@ -257,7 +257,7 @@ def _reviewers(grants: Sequence[Grant], headers: Sequence[DataSetHeader]) -> tup
     return tuple(found.values())
 
 
-def _write(key: bytes, layout: str, target: Path, user: int | None, room: int, body: Source) -> None:
+def _write(key: bytes, layout: str, target: Path, user: int | None, room: int, body: ByteSource) -> None:
     decrypt_body(key, layout, body, target, room=room)
     if user is not None:
         for folder, _, names in os.walk(target, topdown=False):

@@ -19,9 +19,9 @@ from keyquorum_core.job.manifest import SMALL_BYTES, Manifest
 from keyquorum_gpu_worker.attempt.bundle import find_bundle, revealed, stored_apart
 from keyquorum_gpu_worker.attempt.channel import JobChannel
 from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.holding import Holder
+from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
 from keyquorum_gpu_worker.attempt.interim import Interim
-from keyquorum_gpu_worker.attempt.outputs import Outputs, collect_outputs
+from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
 from keyquorum_gpu_worker.attempt.surroundings import JobInterruptedError, JobLostError, Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
@@ -31,11 +31,11 @@ from keyquorum_gpu_worker.jail.head_start import HeadStart
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
-from keyquorum_gpu_worker.plaintext import Sealed, Unpacking, room_for_files, seal_log, seal_output
+from keyquorum_gpu_worker.plaintext import EncryptedArtifact, Unpacking, room_for_files, seal_log, seal_output
 
 _TERMINATED = frozenset({-signal.SIGTERM, 128 + signal.SIGTERM, -signal.SIGKILL})
 """Exit codes of a job that got SIGTERM, of its shell, and of one whose supervisor got it."""
@@ -61,7 +61,7 @@ class Execution:
         around: Surroundings,
         documents: JobDocuments,
         key: DerivedKey,
-        end: Ending,
+        end: JobOutcome,
         beat: Heartbeat,
         stop: Stop,
         telemetry: TelemetrySender,
@@ -86,12 +86,12 @@ class Execution:
         # The coordinator's store accepts a log that is only a little larger than the output limit.
         self._log_bytes = min(around.log_bytes, (documents.manifest.resources.output_mib + 3) << 20)
 
-    async def run(self, files: ExitStack) -> dict[str, Sealed]:
+    async def run(self, files: ExitStack) -> dict[str, EncryptedArtifact]:
         """Returns the encrypted artifacts; ``files`` closes them. Afterwards, there is no plaintext any more."""
         around, end, data = self._with, self._end, self._data
         ahead = self._head_start
         user = ahead.user if ahead else await asyncio.to_thread(choose_user, around.scratch)
-        sealed: dict[str, Sealed] = {}
+        sealed: dict[str, EncryptedArtifact] = {}
         with ExitStack() as stack:
             try:
                 folder = ahead.folder if ahead else ScratchFolder(around.scratch, user)
@@ -165,10 +165,10 @@ class Execution:
     async def _ended(self, folder: ScratchFolder) -> None:
         """The job's program has ended."""
 
-    def _outputs(self, folder: ScratchFolder) -> Outputs:
+    def _outputs(self, folder: ScratchFolder) -> JobOutputs:
         return self._data.allowed(collect_outputs(folder, self._documents.manifest.resources.output_mib << 20))
 
-    async def _last_words(self, sealed: dict[str, Sealed]) -> None:
+    async def _last_words(self, sealed: dict[str, EncryptedArtifact]) -> None:
         """Only the log is left to encrypt."""
 
     def _sealing(self, kind: str) -> tuple[bytes, bytes]:
@@ -288,17 +288,17 @@ class Execution:
         self._begun = True
         self._with.said("job confined", {"layers": layers})
 
-    def _holder(self, folder: ScratchFolder, files: ExitStack) -> Holder | None:
+    def _holder(self, folder: ScratchFolder, files: ExitStack) -> HeldResultWriter | None:
         documents, data = self._documents, self._data
         try:
             sink = cast(BinaryIO, files.enter_context(tempfile.TemporaryFile(dir=folder.path)))  # noqa: SIM115
-            return Holder(documents.job_id, documents.manifest, data.reviewers, data.limits, sink)
+            return HeldResultWriter(documents.job_id, documents.manifest, data.reviewers, data.limits, sink)
         except OSError as error:
             raise failure("the result could not be encrypted", error) from None
 
-    def _hold(self, holder: Holder, folder: ScratchFolder) -> Sealed:
+    def _hold(self, holder: HeldResultWriter, folder: ScratchFolder) -> EncryptedArtifact:
         """Encrypt the output for review. Whatever is wrong with it, only the reviewers learn it."""
-        end, output = self._end, Outputs({}, "", too_large=False)
+        end, output = self._end, JobOutputs({}, "", too_large=False)
         try:
             output = self._outputs(folder)
             end.take_outputs(output.summary, too_large=output.too_large)
@@ -308,10 +308,10 @@ class Execution:
             end.refuse(UnavailableError(Reason.STORAGE, "the job's output cannot be read"))
         return holder.seal(end, output.files)
 
-    async def _seal_output(self, folder: ScratchFolder, files: ExitStack) -> Sealed:
+    async def _seal_output(self, folder: ScratchFolder, files: ExitStack) -> EncryptedArtifact:
         """Encrypt the job's output. A failed job's output may show the cause, so it is delivered, too."""
 
-        def seal(sink: BinaryIO) -> Sealed:
+        def seal(sink: BinaryIO) -> EncryptedArtifact:
             output = self._outputs(folder)
             self._end.take_outputs(output.summary, too_large=output.too_large)
             key, bound = self._sealing("result")

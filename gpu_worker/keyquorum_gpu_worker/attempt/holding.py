@@ -19,9 +19,9 @@ from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_core.job.artifact import EncryptingWriter, binding, ciphertext_size
 from keyquorum_core.job.bundle import BLOCK_BYTES, BundleLimits, bundle_size, write_bundle
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.plaintext import Sealed
+from keyquorum_gpu_worker.plaintext import EncryptedArtifact
 
 _LOG_BYTES: Final = 256 << 10
 _HEADER_BYTES: Final = (3 << 20) + 4096  # what a result's bundle can have beyond the output limit
@@ -30,7 +30,7 @@ _NOTICE: Final = b"The log is held with the result. `keyquorum job result` has i
 _Files = Mapping[str, tuple[Path, int, bool]]
 
 
-class Holder:
+class HeldResultWriter:
     """The held result of one attempt. Make it before the job starts; it then reserves its space in ``sink``.
 
     Otherwise the job could fill the disk, and tell one bit by whether a result arrives. Raises :class:`OSError`.
@@ -56,7 +56,7 @@ class Holder:
         self._size = len(self._start) + ciphertext_size(self._padded)
         os.posix_fallocate(sink.fileno(), 0, self._size)
 
-    def seal(self, end: Ending, files: _Files) -> Sealed:
+    def seal(self, end: JobOutcome, files: _Files) -> EncryptedArtifact:
         """Encrypt the files and the real end. Afterwards ``end`` is the same for every job."""
         try:
             try:
@@ -68,9 +68,11 @@ class Holder:
             wipe(end.log)
             end.outcome, end.exit_code, end.reason, end.log = "completed", 0, HELD, bytearray(_NOTICE)
         self._sink.seek(0)
-        return Sealed(self._sink, self._size, hashlib.file_digest(cast(io.RawIOBase, self._sink), "sha256").digest())
+        return EncryptedArtifact(
+            self._sink, self._size, hashlib.file_digest(cast(io.RawIOBase, self._sink), "sha256").digest()
+        )
 
-    def _write(self, end: Ending, files: _Files) -> None:
+    def _write(self, end: JobOutcome, files: _Files) -> None:
         size = bundle_size((name, size) for name, (_, size, _) in files.items())
         if size > self._room:
             end.outcome, files, size = "output-too-large", {}, bundle_size(())

@@ -13,7 +13,7 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.interim import MAX_PIECE, checkpoint_binding, seal_piece
 from keyquorum_gpu_worker.attempt.checkpoints import Checkpoints
-from keyquorum_gpu_worker.attempt.snapshot import Snapshots
+from keyquorum_gpu_worker.attempt.snapshot import CheckpointSnapshots
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
@@ -22,7 +22,7 @@ from keyquorum_gpu_worker.coordinator.transfer import patient
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, to_verify
 from keyquorum_runtime.rpc.retry import insist
 
 _LOG_SECONDS: Final = 0.5
@@ -35,7 +35,7 @@ class Interim:
     def __init__(
         self,
         around: Surroundings,
-        job: Claimed[pb.Job],
+        job: UnverifiedValue[pb.Job],
         documents: JobDocuments,
         signer: str,
         beat: Heartbeat,
@@ -83,7 +83,9 @@ class Interim:
     def _checkpoints(self, key: DerivedKey, folder: ScratchFolder) -> Checkpoints:
         documents = self._documents
         most_bytes = documents.manifest.resources.output_mib << 20
-        snapshots = Snapshots(folder, key.purpose_key("result"), checkpoint_binding(documents.job_id), most_bytes)
+        snapshots = CheckpointSnapshots(
+            folder, key.purpose_key("result"), checkpoint_binding(documents.job_id), most_bytes
+        )
         return Checkpoints(self._with, documents, snapshots, self._tell)
 
     async def _restored(self, key: DerivedKey, folder: ScratchFolder, user: int | None) -> Checkpoints:

@@ -37,7 +37,7 @@ _TOO_MANY = "left out: too many files or levels of folders"
 
 
 @dataclass(frozen=True, slots=True)
-class Outputs:
+class JobOutputs:
     """``files`` has each name with its path, its size and whether it is executable."""
 
     files: dict[str, tuple[Path, int, bool]]
@@ -48,11 +48,11 @@ class Outputs:
     """Whether an error of the disk may have hidden a file."""
 
 
-def collect_outputs(folder: ScratchFolder, most_bytes: int) -> Outputs:
+def collect_outputs(folder: ScratchFolder, most_bytes: int) -> JobOutputs:
     """Raises :class:`OSError` if the notes cannot be written."""
     found = _Collector(folder, most_bytes)
     if not found.counts:
-        return Outputs(found.files, "", False, found.disk_failed)
+        return JobOutputs(found.files, "", False, found.disk_failed)
     if found.room < _NOTES_BYTES or len(found.files) == MAX_ENTRIES or not found.claim(NOTES):
         found = _Collector(folder, most_bytes - _NOTES_BYTES, reserved=NOTES)
     summary = "; ".join(f"{count} {what}" for what, count in found.counts.items())
@@ -62,7 +62,7 @@ def collect_outputs(folder: ScratchFolder, most_bytes: int) -> Outputs:
     path = folder.path / NOTES
     path.write_bytes(text)
     files = {**found.files, NOTES: (path, len(text), False)}
-    return Outputs(
+    return JobOutputs(
         files, f"outputs: {summary}. {NOTES} in the result has the names", found.too_large, found.disk_failed
     )
 

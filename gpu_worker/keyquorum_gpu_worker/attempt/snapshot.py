@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.bundle import BundleLimits, read_bundle, write_bundle
@@ -27,7 +27,7 @@ _UNFINISHED: Final = ".tmp"
 _QUIET_SECONDS: Final = 0.25  # a program that is in the middle of a file writes to it again within this time
 
 
-class ChangedError(Exception):
+class FilesChangedError(Exception):
     """The job changed its files during the snapshot, or has ended."""
 
 
@@ -45,7 +45,7 @@ class _Stamp(NamedTuple):
 Listing = dict[str, _Stamp]
 
 
-class Snapshots:
+class CheckpointSnapshots:
     """The checkpoint folder of one job. All methods block. Set ``ended`` to interrupt :meth:`seal`."""
 
     def __init__(self, folder: ScratchFolder, key: bytes, bound: bytes, most_bytes: int) -> None:
@@ -61,7 +61,7 @@ class Snapshots:
     def listing(self, each: Callable[[str, int, str, os.stat_result], None] = lambda *entry: None) -> Listing:
         """Everything in the folder except folders. ``each`` gets the path, its folder's descriptor, name and status.
 
-        Raises :class:`ChangedError`, :class:`RefusedError` (``TOO_LARGE``) and :class:`OSError`."""
+        Raises :class:`FilesChangedError`, :class:`RefusedError` (``TOO_LARGE``) and :class:`OSError`."""
         out: Listing = {}
         count = 0
 
@@ -88,7 +88,7 @@ class Snapshots:
         try:
             walk(str(self._folder), None, "")
         except (FileNotFoundError, NotADirectoryError):
-            raise ChangedError from None
+            raise FilesChangedError from None
         return out
 
     def seal(self, sink: BinaryIO, expected: Listing | None = None) -> Listing:
@@ -103,18 +103,18 @@ class Snapshots:
 
         def require_unchanged() -> None:
             if any(_Stamp.of(file.lstat()) != listing[path] for path, file in held.items()):
-                raise ChangedError
+                raise FilesChangedError
 
         def require_running(done: int) -> None:
             if self.ended.is_set():
-                raise ChangedError
+                raise FilesChangedError
 
         self._private.mkdir(mode=0o700)
         try:
             listing = self.listing(hold)
             wrong = not listing if expected is None else listing != expected
             if wrong or self.listing() != listing or self.ended.wait(_QUIET_SECONDS):
-                raise ChangedError
+                raise FilesChangedError
             require_unchanged()
             with EncryptingWriter(self._key, sink, self._bound, progress=require_running) as writer:
                 write_bundle(
@@ -125,13 +125,13 @@ class Snapshots:
                 )
             require_unchanged()
         except MalformedError:  # a file's size has changed
-            raise ChangedError from None
+            raise FilesChangedError from None
         finally:
             remove_tree(self._private)
         self.left_out = len(listing) - len(held)
         return listing
 
-    def restore(self, source: Source, user: int | None) -> Listing:
+    def restore(self, source: ByteSource, user: int | None) -> Listing:
         """Fill the empty folder before the job starts. After an error, it is still empty.
 
         Raises ``ARTIFACT`` or ``BUNDLE`` unless this is a checkpoint of this job, and ``STORAGE``."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.heartbeat import HEARTBEAT_SECONDS, Heartbeat
 from keyquorum_gpu_worker.coordinator.telemetry import TELEMETRY_SECONDS
 from keyquorum_gpu_worker.environment.provider import Provider
@@ -33,7 +33,7 @@ class Surroundings:
     """The connections, clocks and settings that all jobs share. ``said(event, values)`` writes to the log and never
     gets a secret."""
 
-    link: Link
+    link: CoordinatorLink
     roster: Roster
     sources: Collection
     scratch: Path

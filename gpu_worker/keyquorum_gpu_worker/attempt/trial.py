@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.attempt.outputs import Outputs, collect_outputs
+from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
 from keyquorum_gpu_worker.environment.provider import Environment, Provider
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, sweep
@@ -37,12 +37,12 @@ def copy_sample(sample: Path, target: Path, user: int | None) -> None:
 def try_job(
     manifest: Manifest,
     key: bytes,
-    bundle: Source,
+    bundle: ByteSource,
     bound: bytes,
     samples: Mapping[str, Path],
     scratch: Path | None,
     printed: Callable[[bytes], None],
-) -> Iterator[tuple[JobRun, Outputs]]:
+) -> Iterator[tuple[JobRun, JobOutputs]]:
     """Yields how the job ended, and its outputs, which exist until the block ends. Raises :class:`KeyquorumError`.
 
     ``samples`` has a file or folder for each path of the manifest's option ``data``.

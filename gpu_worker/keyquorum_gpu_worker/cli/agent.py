@@ -61,9 +61,9 @@ def ready() -> None:
 
 def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: list[str], *, pod: bool) -> NoReturn:
     from keyquorum_gpu_worker.agent import footprint
-    from keyquorum_gpu_worker.agent.folder import Folder
-    from keyquorum_gpu_worker.agent.keeper import start_keeper
-    from keyquorum_gpu_worker.agent.settings import FILE, Access, parse_settings
+    from keyquorum_gpu_worker.agent.folder import ServiceFolder
+    from keyquorum_gpu_worker.agent.keeper import start_watchdog
+    from keyquorum_gpu_worker.agent.settings import FILE, FileAccess, parse_settings
     from keyquorum_runtime.disk.files import read_bytes
     from keyquorum_runtime.system.process import harden
 
@@ -72,14 +72,14 @@ def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: 
         settings = parse_settings(read_bytes(path, FILE) if path.exists() else b"", path.parent)
         settings = replace(settings, service=service or settings.service)
         if pod:
-            settings = replace(settings, access=Access(mode=0o444), listen=settings.listen or ("127.0.0.1", 8006))
+            settings = replace(settings, access=FileAccess(mode=0o444), listen=settings.listen or ("127.0.0.1", 8006))
         if not settings.service:
             raise typer.BadParameter(f"name the service here or in {FILE}", param_hint="--service")
         os.umask(0o022)
-        folder = Folder.shared(settings.folder) if command is None else Folder.private()
+        folder = ServiceFolder.shared(settings.folder) if command is None else ServiceFolder.private()
         harden()
         footprint.prepare()
-        keeper = start_keeper(folder, for_command=command is not None)
+        keeper = start_watchdog(folder, for_command=command is not None)
         with loading():
             from keyquorum_gpu_worker.agent.session import AgentSession, Exec
             from keyquorum_gpu_worker.config import load_config

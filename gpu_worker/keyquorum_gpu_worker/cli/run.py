@@ -20,7 +20,7 @@ from keyquorum_runtime.terminal.refusals import show_refusal
 
 if TYPE_CHECKING:
     from keyquorum_gpu_worker.job_end import JobEnd
-    from keyquorum_gpu_worker.pool.parent import Pool
+    from keyquorum_gpu_worker.pool.parent import JobPool
     from keyquorum_gpu_worker.worker import Worker
 
 _STOPPED = 75  # EX_TEMPFAIL: a scheduler may start the job again
@@ -75,7 +75,7 @@ def run(
         raise typer.BadParameter("cannot be used together with a job ID", param_hint="--queue")
     with loading():
         from keyquorum_gpu_worker.config import CONFIG_NAME, load_config
-        from keyquorum_gpu_worker.pool.parent import Pool
+        from keyquorum_gpu_worker.pool.parent import JobPool
         from keyquorum_gpu_worker.worker import Worker
         from keyquorum_runtime.system import logs
         from keyquorum_runtime.system.process import harden
@@ -87,7 +87,7 @@ def run(
         worker = Worker(load_config(directory))
         watch = ConfigWatch(directory / CONFIG_NAME)
         _print_json(worker.prepare())
-        server = worker if jobs == 1 else Pool(worker, directory, jobs)
+        server = worker if jobs == 1 else JobPool(worker, directory, jobs)
         reload = partial(watch.must_reload, partial(_check_folder, directory))
         end = run_service(_run(worker, server, job_id if once else None, drain, as_json, health_listen, reload))
     except KeyquorumError as error:
@@ -113,7 +113,7 @@ def _exit_status(end: JobEnd) -> int:
 
 async def _run(
     worker: Worker,
-    server: Worker | Pool,
+    server: Worker | JobPool,
     only: str | None,
     drain: float,
     as_json: bool,

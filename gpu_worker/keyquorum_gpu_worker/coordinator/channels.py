@@ -17,17 +17,17 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import Final, NoReturn
 
-from keyquorum_core.channel import RecordKind, Records, answer_hello
+from keyquorum_core.channel import ChannelRecords, RecordKind, answer_hello
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_gpu_worker.config import load_tls
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_protos.v1.channels_pb2 import ChannelData, ProveRequest
 from keyquorum_protos.v1.channels_pb2_grpc import ChannelsStub
 from keyquorum_runtime.caller.channel import HANDSHAKE_SECONDS, Channel, Stream, carry
-from keyquorum_runtime.rpc.claimed import as_claimed, to_verify
+from keyquorum_runtime.rpc.claimed import as_unverified, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within
 
@@ -41,7 +41,7 @@ _RENEW_PAUSE: Final = 30.0  # a coordinator that shows no proof must not use up 
 
 
 @dataclass(frozen=True, slots=True)
-class Program:
+class ChannelTarget:
     """What a channel leads to. ``owner_key`` is that of a job's manifest, and None for a service."""
 
     binding: JobBinding
@@ -53,7 +53,7 @@ class Program:
 
 
 class _LeasedChannel(Channel):
-    def __init__(self, stream: Stream, records: Records, is_over: Callable[[], bool]) -> None:
+    def __init__(self, stream: Stream, records: ChannelRecords, is_over: Callable[[], bool]) -> None:
         super().__init__(stream, records)
         self._is_over = is_over
 
@@ -65,7 +65,9 @@ class _LeasedChannel(Channel):
 class ChannelEnd:
     """Waits for callers at each coordinator. Setting ``renew_now`` must start a renewal of the lease."""
 
-    def __init__(self, link: Link, roster: Callable[[], Roster], program: Program, renew_now: asyncio.Event) -> None:
+    def __init__(
+        self, link: CoordinatorLink, roster: Callable[[], Roster], program: ChannelTarget, renew_now: asyncio.Event
+    ) -> None:
         self._link = link
         self._roster = roster
         self._program = program
@@ -132,13 +134,13 @@ class ChannelEnd:
 
     async def _wait_at_other(self, name: str, address: str) -> None:
         config = replace(self._link.config, coordinator=address, coordinator_name=name)
-        link = Link(config, self._roster(), load_tls(config))
+        link = CoordinatorLink(config, self._roster(), load_tls(config))
         try:
             await self._wait_at(link)
         finally:
             await link.close()
 
-    async def _wait_at(self, link: Link) -> NoReturn:
+    async def _wait_at(self, link: CoordinatorLink) -> NoReturn:
         """Keep one stream waiting at this coordinator, and spare ones while callers arrive."""
         if not self._proof:
             await self._proved.wait()
@@ -159,7 +161,7 @@ class ChannelEnd:
         finally:
             await end_tasks(spares)
 
-    def _add_spares(self, link: Link, spares: set[asyncio.Task[None]]) -> None:
+    def _add_spares(self, link: CoordinatorLink, spares: set[asyncio.Task[None]]) -> None:
         """A stream takes one caller, and replacing it takes a round trip. So a burst needs many streams at once."""
         if self._program.owner_key is not None:  # a job has one caller
             return
@@ -168,21 +170,21 @@ class ChannelEnd:
             spares.add(task)
             task.add_done_callback(spares.discard)
 
-    async def _wait_as_spare(self, link: Link, spares: set[asyncio.Task[None]]) -> None:
+    async def _wait_as_spare(self, link: CoordinatorLink, spares: set[asyncio.Task[None]]) -> None:
         with suppress(KeyquorumError, TimeoutError):
             while True:
                 async with asyncio.timeout(_SPARE_SECONDS):
                     await self._take_caller(link)
                 self._add_spares(link, spares)
 
-    async def _take_caller(self, link: Link) -> None:
+    async def _take_caller(self, link: CoordinatorLink) -> None:
         """Wait for one caller with a new stream, and begin to serve it. Raises :class:`KeyquorumError`."""
         with ExitStack() as unless_joined:
             await self._places.acquire()
             unless_joined.callback(self._places.release)
             if link is not self._link:
                 link.follow(self._roster())
-            stream = Stream(as_claimed(ChannelsStub(link.channel).Accept()), link.error)
+            stream = Stream(as_unverified(ChannelsStub(link.channel).Accept()), link.error)
             unless_joined.callback(stream.abort)
             await stream.write(ChannelData(target=self._program.binding.job_id))
             await stream.read()

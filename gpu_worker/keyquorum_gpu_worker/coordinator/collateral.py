@@ -16,7 +16,7 @@ from keyquorum_core.collateral.bundle import CollateralBundle, Signers, audience
 from keyquorum_core.collateral.endorsing import complete, endorse, spans, vendor_of
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 from keyquorum_runtime.system.logs import logger
@@ -55,7 +55,7 @@ class DeliveredCollateral:
                 next_step=advice,
             )
 
-    async def follow(self, link: Link, roster: Roster) -> None:
+    async def follow(self, link: CoordinatorLink, roster: Roster) -> None:
         """Asks for a newer bundle, every few minutes or while files are missing. After an error, the old one stays."""
         if not self._missing and time.monotonic() - self._asked < _EVERY:
             return
@@ -73,7 +73,7 @@ class DeliveredCollateral:
                 logger().warning("no new collateral", **error.as_dict())
         self._asked = time.monotonic()
 
-    async def _exchange(self, link: Link) -> bytes:
+    async def _exchange(self, link: CoordinatorLink) -> bytes:
         request = await asyncio.to_thread(self._request)
         self._missing = list(request.state.missing)
         return to_verify(await link.once(link.collateral.Exchange, request, timeout=_CALL_SECONDS)).envelope

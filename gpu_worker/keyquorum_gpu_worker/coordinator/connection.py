@@ -31,7 +31,7 @@ deadline is shorter than that queue, each repetition expires in it too."""
 _TRANSIENT = (*BROKEN, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
-class Link(CoordinatorConnection):
+class CoordinatorLink(CoordinatorConnection):
     """The coordinator's services over one channel with mutual TLS. The roster contains the coordinator's
     certificate. The worker's own certificate is renewed in the last third of its lifetime.
 

@@ -10,13 +10,13 @@ from functools import cache, partial
 from typing import Any, TypeVar
 
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_gpu_worker.config import WorkerConfig
 from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.transfer import patient
-from keyquorum_runtime.blocks.transfer import CONNECTIONS, Transfer
+from keyquorum_runtime.blocks.transfer import CONNECTIONS, BlockTransfer
 from keyquorum_runtime.caller.transfer import Waits
 
 T = TypeVar("T")
@@ -29,11 +29,11 @@ def cache_of(config: WorkerConfig) -> BlockCache:
 
 
 async def read_body(
-    link: Link,
+    link: CoordinatorLink,
     config: WorkerConfig,
     job_id: str,
     header: DataSetHeader,
-    consume: Callable[[Source], T],
+    consume: Callable[[ByteSource], T],
     *,
     until: float,
     waits: Waits,
@@ -45,7 +45,7 @@ async def read_body(
     store is away until the unix time ``until``. The thread has ended when this returns, also after a cancellation.
     """
     kept = cache_of(config)
-    async with Transfer(link, header, partial(patient, until), waits, job_id=job_id) as transfer:
+    async with BlockTransfer(link, header, partial(patient, until), waits, job_id=job_id) as transfer:
         layout, needed = transfer.layout, {transfer.root}
 
         def cached(index: int, digest: bytes) -> bytes:

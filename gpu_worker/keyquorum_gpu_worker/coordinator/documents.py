@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import (
+    KeyCommitment,
     Manifest,
-    Opening,
     check_window,
     job_id,
     open_manifest,
@@ -21,7 +21,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_gpu_worker.coordinator.epochs import EpochRules
 from keyquorum_gpu_worker.legacy.protocol import protocol_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class JobDocuments:
     job_id: str
     manifest: Manifest
     payload: bytes
-    opening: Opening
+    opening: KeyCommitment
     rules: EpochRules
     bundle: bytes = field(default=b"", repr=False)
     """The encrypted bundle, if it came with the job and is the one that the opening names."""
@@ -42,7 +42,7 @@ class JobDocuments:
         return JobBinding(self.job_id, subject(self.payload), self.manifest.key_id, self.manifest.epoch)
 
 
-def open_documents(claimed: Claimed[pb.Job], roster: Roster, now: int) -> JobDocuments:
+def open_documents(claimed: UnverifiedValue[pb.Job], roster: Roster, now: int) -> JobDocuments:
     """Verify the documents of a job from the coordinator.
 
     The worker takes the owner's identity from the manifest and checks that this owner signed all documents. The
@@ -65,6 +65,6 @@ def open_documents(claimed: Claimed[pb.Job], roster: Roster, now: int) -> JobDoc
     return JobDocuments(job.job_id, manifest, payload, opening, rules_of(claimed, manifest, roster), bundle)
 
 
-def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
+def rules_of(claimed: UnverifiedValue[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
     """What the certificate that came with a job or a service says, by this roster's protocol."""
     return protocol_of(roster).rules_of(claimed, manifest, roster)

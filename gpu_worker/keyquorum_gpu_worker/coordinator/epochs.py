@@ -8,8 +8,8 @@ import time
 from dataclasses import dataclass
 
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
-from keyquorum_core.changes.agreement import Statements
-from keyquorum_core.changes.real_epochs import ClaimedEpoch, same_committee
+from keyquorum_core.changes.agreement import LedgerStatements
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch, same_committee
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
@@ -17,11 +17,11 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +34,11 @@ class EpochRules:
 
     quorum: Quorum
     terms: LeaseTerms | None = None
-    epoch: ClaimedEpoch | None = None
+    epoch: UnverifiedEpoch | None = None
     signed_under: Roster | None = None
 
 
-def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
+def rules_of(claimed: UnverifiedValue[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
     """Read and verify the certificate that came with a job. The worker's roster has the digests of earlier rosters.
 
     Raises :class:`MalformedError`, :class:`RefusedError` (``ROSTER``, ``SIGNATURE…``, ``CEREMONY``, ``QUORUM_RULE``,
@@ -63,10 +63,10 @@ def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> Ep
             actual=f"{plan.key_id} epoch {plan.epoch}",
         )
     terms = LeaseTerms(plan.policy.lease_seconds, plan.policy.reattest_seconds)
-    return EpochRules(plan.quorum, terms, ClaimedEpoch(plan.key_id, plan.epoch, certificate.digest), then)
+    return EpochRules(plan.quorum, terms, UnverifiedEpoch(plan.key_id, plan.epoch, certificate.digest), then)
 
 
-async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: float = 30.0) -> None:
+async def confirm(link: CoordinatorLink, rules: EpochRules, roster: Roster, *, patience: float = 30.0) -> None:
     """Have the present custodians confirm the certificate, if they have not signed it. They are asked once for each
     epoch and roster. Raises :class:`UnavailableError` (``NO_QUORUM``) after ``patience`` seconds, or (``UNAVAILABLE``)
     if the rule has changed since the work began without a certificate."""
@@ -86,7 +86,9 @@ async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: fl
     while True:
         question = Question(secrets.token_hex(16), changes=(epoch.digest,), keys=(epoch.name,))
         answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question_message(question))))
-        found = await asyncio.to_thread(Statements, roster, question, dict(answer.statements), dict(answer.problems))
+        found = await asyncio.to_thread(
+            LedgerStatements, roster, question, dict(answer.statements), dict(answer.problems)
+        )
         # A quorum of an earlier roster could invent a certificate, with a rule and a lease of its choice.
         if _is_real(epoch, rules.quorum, found, roster.quorum_of(), may_be_older=may_be_older):
             link.confirmed[roster.digest + epoch.digest] = True  # the coordinator could be hiding a later roster
@@ -105,9 +107,11 @@ async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: fl
         pause = min(5.0, 2 * pause)
 
 
-def _is_real(epoch: ClaimedEpoch, rule: Quorum, found: Statements, present: Quorum, *, may_be_older: bool) -> bool:
+def _is_real(
+    epoch: UnverifiedEpoch, rule: Quorum, found: LedgerStatements, present: Quorum, *, may_be_older: bool
+) -> bool:
     statements = found.under_any_roster  # a worker may be one roster behind, and a real epoch stays real
-    if epoch.is_decided(statements, present):
+    if epoch.is_committed(statements, present):
         return True
     # Nobody objects to an epoch of a key that does not exist yet, and the worker would remember it.
     if not may_be_older:

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Self
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
-from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, Link
+from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import may_pass
@@ -36,7 +36,7 @@ class Heartbeat:
 
     def __init__(
         self,
-        link: Link,
+        link: CoordinatorLink,
         job_id: str,
         lost: Callable[[str], None],
         cancel: Callable[[], None],

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import grpc.aio
 
 from keyquorum_core.attestation.evidence import EvidenceDocument, WindowNonce
-from keyquorum_core.datasets.parts import Parts
+from keyquorum_core.datasets.parts import DataSetParts
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
@@ -25,9 +25,9 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import MAY_PASS, Answers
 from keyquorum_core.release.clocks import EVIDENCE_SECONDS, about_clocks
 from keyquorum_core.release.presentation import sign_presentation
-from keyquorum_core.release.protocol import WINDOW_LIFETIME, WINDOW_SECONDS, Window, open_window
+from keyquorum_core.release.protocol import WINDOW_LIFETIME, WINDOW_SECONDS, WindowStatement, open_window
 from keyquorum_core.times import duration
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.keys import JobKeys
@@ -35,13 +35,13 @@ from keyquorum_gpu_worker.lease import QuorumLease, boottime
 from keyquorum_gpu_worker.legacy.protocol import protocol_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 
 _RELEASE_SECONDS = 60.0
 _SUSPECT_SECONDS = 1.0  # how long a worker that has the key waits for an answer that may convict a liar
 _RANKS_SECONDS = 10.0  # the same for a rank's first release. The coordinator waits as long for a custodian
 _MAX_STATEMENTS = 256
-_Events = AsyncGenerator[Claimed[pb.AnswerEvent], None]
+_Events = AsyncGenerator[UnverifiedValue[pb.AnswerEvent], None]
 _MAY_RETURN = MAY_PASS | {Reason.SEALED, Reason.RESTORED, "no answer"}
 _SIGNED_BUT_WRONG = frozenset({Reason.STALE, Reason.UNKNOWN_CUSTODIAN})
 
@@ -50,7 +50,7 @@ _SIGNED_BUT_WRONG = frozenset({Reason.STALE, Reason.UNKNOWN_CUSTODIAN})
 class Challenge:
     """Verified, current windows by custodian, and the problem of each invalid statement."""
 
-    windows: dict[str, Window]
+    windows: dict[str, WindowStatement]
     doubts: dict[str, KeyquorumError]
 
 
@@ -59,7 +59,7 @@ def read_windows(statements: Iterable[bytes], roster: Roster, now: int) -> Chall
 
     If a custodian has several current statements, the latest one counts.
     """
-    windows: dict[str, Window] = {}
+    windows: dict[str, WindowStatement] = {}
     doubts: dict[str, KeyquorumError] = {}
     for statement in list(statements)[:_MAX_STATEMENTS]:
         for custodian in sorted(
@@ -113,7 +113,7 @@ def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection) -> b
 
 
 async def obtain_key(
-    link: Link,
+    link: CoordinatorLink,
     documents: JobDocuments,
     roster: Roster,
     keys: JobKeys,
@@ -122,7 +122,7 @@ async def obtain_key(
     clock: Callable[[], float] = time.time,
     lease_clock: Callable[[], float] = boottime,
     patience: float = 30.0,
-    parts: Parts | None = None,
+    parts: DataSetParts | None = None,
     ranks: tuple[str, ...] = (),
     must_agree: bool = False,
     windows: Sequence[bytes] = (),
@@ -173,7 +173,7 @@ async def obtain_key(
 
 
 async def gather(
-    link: Link,
+    link: CoordinatorLink,
     answers: Answers,
     job_id: str,
     roster: Roster,
@@ -273,7 +273,9 @@ def _grace(answers: Answers, must_agree: bool) -> float:
     return min(_RANKS_SECONDS, answers.lease().seconds / 3)
 
 
-async def _ask_once(link: Link, events: _Events, answers: Answers, must_agree: bool = False) -> Combination | None:
+async def _ask_once(
+    link: CoordinatorLink, events: _Events, answers: Answers, must_agree: bool = False
+) -> Combination | None:
     found, patience = None, asyncio.timeout(None)
     try:
         async with patience, aclosing(events):

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.owner_value import ended
 from keyquorum_core.changes.owners import ServiceValue, cleared, service_topic, withdrawn
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
@@ -23,13 +23,13 @@ from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy import revocation_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
 
 
-async def require_standing(link: Link, roster: Roster, manifest: Manifest, subject: bytes) -> None:
+async def require_standing(link: CoordinatorLink, roster: Roster, manifest: Manifest, subject: bytes) -> None:
     """Raises :class:`UnavailableError` (``NO_QUORUM``) unless a quorum of ``roster`` states that the service is its
     owner's, listed and not revoked. ``subject`` is the manifest's digest."""
     identity, own_id = manifest.owner_identity, revocation_id(subject)
@@ -72,7 +72,7 @@ class _Answer:
 
     roster: Roster
     manifest: Manifest
-    statements: Mapping[str, Statement]
+    statements: Mapping[str, LedgerStatement]
     problems: dict[str, str]
     contents: Mapping[str, bytes]
     """The changes that the coordinator sent, NOT VERIFIED."""
@@ -86,10 +86,10 @@ class _Answer:
                 return ServiceValue.read(change).ids
         return set()
 
-    def is_stated(self, holds: Callable[[Statement], bool]) -> bool:
+    def is_stated(self, holds: Callable[[LedgerStatement], bool]) -> bool:
         return self.roster.quorum_of().is_qualified([name for name, said in self.statements.items() if holds(said)])
 
-    def require(self, holds: Callable[[Statement], bool], otherwise: str) -> None:
+    def require(self, holds: Callable[[LedgerStatement], bool], otherwise: str) -> None:
         agreeing = {name: said for name, said in self.statements.items() if holds(said)}
         self.problems |= {name: otherwise for name in self.statements if name not in agreeing}
         self.statements, owner = agreeing, self.manifest.owner
@@ -108,7 +108,7 @@ class _Answer:
 class _Custodians:
     """Asks the custodians of ``roster`` about one service. Methods raise ``NO_QUORUM``."""
 
-    link: Link
+    link: CoordinatorLink
     roster: Roster
     manifest: Manifest
 
@@ -117,7 +117,9 @@ class _Custodians:
         question = Question(secrets.token_hex(16), tags, owner=self.manifest.owner)
         request = StateRequest(question=question_message(question), contents=contents)
         sent = to_verify(await self.link.unary(self.link.changes.State, request))
-        found = await asyncio.to_thread(Statements, self.roster, question, dict(sent.statements), dict(sent.problems))
+        found = await asyncio.to_thread(
+            LedgerStatements, self.roster, question, dict(sent.statements), dict(sent.problems)
+        )
         # An agent may be one roster behind.
         answer = _Answer(self.roster, self.manifest, found.under_any_roster, found.problems, dict(sent.contents))
         # The coordinator could ask about something else, so that silence looks like an answer.
@@ -126,7 +128,7 @@ class _Custodians:
         return answer
 
 
-def _meanings(statement: Statement, mark: Topic) -> list[str]:
+def _meanings(statement: LedgerStatement, mark: Topic) -> list[str]:
     """What the mark means in the ledger, and in a lost log. Empty if neither has it."""
     state = statement.topic(mark.tag)
     return [means for digest, means in ((state.newest, state.newest_means), (state.kept, state.kept_means)) if digest]

@@ -21,12 +21,12 @@ from keyquorum_core.job.telemetry import (
     MAX_RECORDS,
     NO_BATCH,
     Batch,
-    Record,
+    TelemetryEvent,
     seal_records,
     sign_batch,
     worker_digest,
 )
-from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, Link
+from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import ignored
 
@@ -43,7 +43,7 @@ class TelemetrySender:
 
     def __init__(
         self,
-        link: Link,
+        link: CoordinatorLink,
         job_id: str,
         *,
         clock: Callable[[], float] = time.time,
@@ -56,7 +56,7 @@ class TelemetrySender:
         self._every = every
         self._said = said
         self._lock = threading.Lock()
-        self._records: list[Record] = []
+        self._records: list[TelemetryEvent] = []
         self._dropped = 0
         self._used_at = -_USAGE_SECONDS
         self._identity: Identity | None = None
@@ -82,7 +82,7 @@ class TelemetrySender:
                 self._dropped += 1
                 return
             shown = {name: _printable(value) for name, value in (values or {}).items()}
-            self._records.append(Record(int(self._clock()), event, shown))
+            self._records.append(TelemetryEvent(int(self._clock()), event, shown))
 
     def usage(self, values: Mapping[str, int]) -> None:
         """Record the job's resource usage, at most every ten seconds."""
@@ -128,7 +128,7 @@ class TelemetrySender:
             records, self._records = self._records, []
             if self._dropped:
                 dropped = {"records": self._dropped}
-                records.append(Record(int(self._clock()), "dropped", dropped))
+                records.append(TelemetryEvent(int(self._clock()), "dropped", dropped))
                 self._dropped = 0
         identity = self._identity
         if identity is None or not records or self._sequence >= MAX_BATCHES - (0 if last else 1):

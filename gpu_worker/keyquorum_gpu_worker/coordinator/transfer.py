@@ -18,9 +18,9 @@ from typing import BinaryIO, TypeVar
 import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_gpu_worker.coordinator.connection import PATIENCE_SECONDS, Link
+from keyquorum_gpu_worker.coordinator.connection import PATIENCE_SECONDS, CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.caller.transfer import Transfer, Waits
+from keyquorum_runtime.caller.transfer import ArtifactTransfer, Waits
 from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import Backoff
 
@@ -76,7 +76,7 @@ class ChunkSource:
 
 
 async def download_through(
-    link: Link,
+    link: CoordinatorLink,
     job_id: str,
     kind: str,
     size: int,
@@ -92,7 +92,7 @@ async def download_through(
     Raises :class:`RefusedError`: ``ARTIFACT`` for a wrong length and ``DIGEST`` for wrong data. Also raises the errors
     of ``consume``, and the last error if the attempts do not succeed by the unix time ``until``.
     """
-    transfer = Transfer(link, job_id, kind, backoff=patient(until), waits=waits, stall_seconds=_STALL_SECONDS)
+    transfer = ArtifactTransfer(link, job_id, kind, backoff=patient(until), waits=waits, stall_seconds=_STALL_SECONDS)
     source = ChunkSource()
 
     def reading() -> Read:
@@ -125,7 +125,7 @@ class _ReaderStoppedError(Exception):
     """The reader has refused the data. Its own error is reported."""
 
 
-async def _fetch(transfer: Transfer, size: int, sha256: bytes, source: ChunkSource) -> None:
+async def _fetch(transfer: ArtifactTransfer, size: int, sha256: bytes, source: ChunkSource) -> None:
     async def feed(data: bytes) -> None:
         if not await asyncio.to_thread(source.feed, data):
             raise _ReaderStoppedError
@@ -136,7 +136,7 @@ async def _fetch(transfer: Transfer, size: int, sha256: bytes, source: ChunkSour
 
 
 async def upload(
-    link: Link,
+    link: CoordinatorLink,
     job_id: str,
     kind: str,
     source: BinaryIO,
@@ -154,7 +154,9 @@ async def upload(
     coordinator, and the last error if the attempts do not succeed by the unix time ``until``.
     """
     backoff = patient(until)
-    transfer = Transfer(link, job_id, kind, backoff=backoff, waits=waits, stall_seconds=_STALL_SECONDS, seat=seat)
+    transfer = ArtifactTransfer(
+        link, job_id, kind, backoff=backoff, waits=waits, stall_seconds=_STALL_SECONDS, seat=seat
+    )
     pieces = _File(source, size, sha256)
     furthest = -1
 

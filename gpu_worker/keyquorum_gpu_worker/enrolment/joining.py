@@ -16,7 +16,7 @@ from keyquorum_gpu_worker.evidence.inspection import made_document, shown
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining import install
-from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_words
+from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission, warn_of_phrase
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import look_for_move, with_member
@@ -46,7 +46,7 @@ def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) 
     if memory.begun and is_pool(memory.request):
         check_same(folder, "a pool, or one of its replicas", "a single worker")
     if memory.get("joined"):
-        warn_of_words(memory, words)
+        warn_of_phrase(memory, words)
     else:
         sections = evidence_sections(evidence)
         if not memory.begun:

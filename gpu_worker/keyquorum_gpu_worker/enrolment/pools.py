@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_core.joining.pools import is_pool, replicas_in
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.roster import peek_roster
@@ -138,7 +138,7 @@ def _move_pool(successor: Successor, folder: Path, name: str) -> None:
 
 def _read_secret(secret: Path, link: str) -> tuple[JoinRequest, dict[str, bytes]]:
     notes = {each: read_bytes(secret / each, f"the file {each!r} of the pool's secret") for each in _NOTES}
-    pool, board = JoinRequest.parse(notes["request"]), Link.parse(notes["link"].decode("ascii", "replace"))
+    pool, board = JoinRequest.parse(notes["request"]), BoardLink.parse(notes["link"].decode("ascii", "replace"))
     fits = is_pool(pool) and hashlib.sha256(notes["ticket"]).hexdigest() == pool.ticket
     if not fits or JoinRequest.parse(notes["sponsor"]).role != "operator":
         raise MalformedError(
@@ -146,14 +146,14 @@ def _read_secret(secret: Path, link: str) -> tuple[JoinRequest, dict[str, bytes]
             f"the files in {secret} are not the secret of one pool",
             next_step="Copy the folder `secret` that `join --pool` wrote, without changes.",
         )
-    given = Link.parse(link) if link else board
+    given = BoardLink.parse(link) if link else board
     # The ticket must not be sent to the board of another cluster.
     if given.pin != board.pin:
         raise RefusedError(Reason.ROOT_NOT_PINNED, "the link is for another cluster than the pool's secret")
     return pool, notes | {"link": _without_invitation(given), _ROSTER: install.content_of(secret / _ROSTER).strip()}
 
 
-def _without_invitation(link: Link) -> bytes:
+def _without_invitation(link: BoardLink) -> bytes:
     """Replicas reach the board with the ticket alone. So they need no new links, and lose it when the pool ends."""
     return replace(link, invitation=bytes(len(link.invitation))).encode().encode()
 

@@ -15,7 +15,7 @@ from typing import Any
 
 from keyquorum_core.attestation.formats import der
 from keyquorum_core.attestation.tpm2.credential import Credential
-from keyquorum_core.attestation.tpm2.enrolment import Candidate
+from keyquorum_core.attestation.tpm2.enrolment import EnrolmentCandidate
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_gpu_worker.evidence.source import unavailable
 from keyquorum_gpu_worker.evidence.tss import Tss, read_nv
@@ -111,7 +111,7 @@ def _occupied(handle: int) -> StateError:
     )
 
 
-def candidate(tss: Tss, handle: int, ek: EndorsementKey, certificate: bytes = b"") -> Candidate:
+def candidate(tss: Tss, handle: int, ek: EndorsementKey, certificate: bytes = b"") -> EnrolmentCandidate:
     """The data for enrolment: the EK's certificate and both keys' public areas.
 
     The certificate comes from the TPM if ``certificate`` is empty. Raises :class:`UnavailableError` if something is
@@ -122,7 +122,7 @@ def candidate(tss: Tss, handle: int, ek: EndorsementKey, certificate: bytes = b"
         certificate = certificate or _certificate(tss, tpm, ek.certificate_index)
         with _ek(tss, tpm, ek) as key:
             ek_area, _, _ = tpm.read_public(key)
-    return Candidate((certificate,), ek_area.marshal(), area.marshal())
+    return EnrolmentCandidate((certificate,), ek_area.marshal(), area.marshal())
 
 
 def activate(tss: Tss, handle: int, ek: EndorsementKey, credential: Credential) -> bytes:

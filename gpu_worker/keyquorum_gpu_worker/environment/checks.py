@@ -1,6 +1,6 @@
 """Proves in the real jail what this machine can offer to jobs. The functions block, and each runs jobs of its own.
 
-:func:`check_jail` needs two jails. :func:`check_installers` takes seconds, so a pool's child and a trial run
+:func:`check_sandbox` needs two jails. :func:`check_installers` takes seconds, so a pool's child and a trial run
 do without it.
 """
 
@@ -60,7 +60,7 @@ _IMAGE_PROGRAM = f"#!/{_NAME}.python -IS\nprint('image ok')\n".encode()  # this 
 
 
 @dataclass(frozen=True, slots=True)
-class Check:
+class ProbeOutcome:
     """The result of one probe. ``detail`` is a figure, or the cause of a failure. ``setting`` is what to change."""
 
     name: str
@@ -74,7 +74,7 @@ class Check:
         return f"FAILED: {self.detail}. {self.setting.rstrip('.')}."
 
 
-def check_jail(scratch: Path) -> tuple[dict[str, object], list[Check]]:
+def check_sandbox(scratch: Path) -> tuple[dict[str, object], list[ProbeOutcome]]:
     """The protections in use, and a check for each kind of job. Raises :class:`RefusedError` (``SANDBOX``) if no job
     can run."""
     user = choose_user(scratch)
@@ -113,7 +113,7 @@ def check_jail(scratch: Path) -> tuple[dict[str, object], list[Check]]:
     return layers, checks
 
 
-def check_gpu(scratch: Path, gpu: Gpu) -> Check:
+def check_gpu(scratch: Path, gpu: Gpu) -> ProbeOutcome:
     """Run a CUDA kernel on this GPU."""
     user, names = choose_user(scratch), ["gpu_start", "gpu"]
     with ScratchFolder(scratch, user) as folder:
@@ -121,18 +121,18 @@ def check_gpu(scratch: Path, gpu: Gpu) -> Check:
     return _first_failure(f"gpu {gpu.minor}", [(said["gpu_start"], _SUPERVISOR), (said["gpu"], _DRIVER)], gpu.model)
 
 
-def check_network(settings: NetworkSettings, layers: dict[str, object]) -> Check:
+def check_network(settings: NetworkSettings, layers: dict[str, object]) -> ProbeOutcome:
     """Make the private network of a job on several machines. No packet is sent."""
     if not layers.get("namespaces") or not layers.get("sockets"):
-        return Check("nodes", False, "this worker may not create namespaces", _NAMESPACES)
+        return ProbeOutcome("nodes", False, "this worker may not create namespaces", _NAMESPACES)
     try:
         with closing(Network(settings, 0, 1)) as network:
-            return Check("nodes", True, f"{network.implementation} at {network.endpoint}")
+            return ProbeOutcome("nodes", True, f"{network.implementation} at {network.endpoint}")
     except RefusedError as error:
-        return Check("nodes", False, str(error.actual), error.next_step or "")
+        return ProbeOutcome("nodes", False, str(error.actual), error.next_step or "")
 
 
-def check_installers(scratch: Path, checks: Iterable[Check]) -> list[Check]:
+def check_installers(scratch: Path, checks: Iterable[ProbeOutcome]) -> list[ProbeOutcome]:
     """Replace the passed checks of packages and images by those that install and use a wheel and an image."""
     out = []
     for check in checks:
@@ -203,11 +203,11 @@ def _last_line(log: bytearray) -> str:
     return log.decode(errors="replace").strip().rpartition("\n")[2][:200]
 
 
-def _first_failure(name: str, steps: Iterable[tuple[str, str]], detail: str = "") -> Check:
+def _first_failure(name: str, steps: Iterable[tuple[str, str]], detail: str = "") -> ProbeOutcome:
     for cause, setting in steps:
         if cause:
-            return Check(name, False, cause, setting)
-    return Check(name, True, detail)
+            return ProbeOutcome(name, False, cause, setting)
+    return ProbeOutcome(name, True, detail)
 
 
 def _greet(listener: socket.socket) -> None:

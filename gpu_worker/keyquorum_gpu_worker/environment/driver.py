@@ -32,7 +32,7 @@ _ELF_64 = b"\x7fELF\x02"
 
 
 @dataclass(frozen=True, slots=True)
-class Driver:
+class GpuDriver:
     """``files`` has this machine's files by their paths in an image."""
 
     files: dict[str, Path]
@@ -48,7 +48,7 @@ class Driver:
         return ":".join(filter(None, (first, given, LIBRARIES)))
 
 
-def find_driver(folders: Iterable[Path]) -> Driver | None:
+def find_driver(folders: Iterable[Path]) -> GpuDriver | None:
     """The first specification for NVIDIA's GPUs. Raises :class:`MalformedError` if a file cannot be parsed."""
     for folder in folders:
         for path in sorted([*folder.glob("*.json"), *folder.glob("*.yaml")]):
@@ -57,7 +57,7 @@ def find_driver(folders: Iterable[Path]) -> Driver | None:
     return None
 
 
-def parse_driver(data: bytes, what: str) -> Driver | None:
+def parse_driver(data: bytes, what: str) -> GpuDriver | None:
     """None for another kind of device. Raises :class:`MalformedError`."""
     try:
         document: Any
@@ -72,7 +72,7 @@ def parse_driver(data: bytes, what: str) -> Driver | None:
         ) from None
 
 
-def _driver(edits: dict[str, Any]) -> Driver:
+def _driver(edits: dict[str, Any]) -> GpuDriver:
     files: dict[str, Path] = {}
     for mount in edits["mounts"]:
         source, target = Path(mount["hostPath"]), posixpath.normpath(mount["containerPath"])
@@ -94,8 +94,8 @@ def _driver(edits: dict[str, Any]) -> Driver:
             folder = _option(hook["args"], "--cuda-compat-container-root") or _COMPAT_FOLDER
             version = _option(hook["args"], "--host-driver-version")
             series = int(version.partition(".")[0]) if version else _series(map(posixpath.basename, files))
-            return Driver(files, variables, folder if series else "", series)
-    return Driver(files, variables)
+            return GpuDriver(files, variables, folder if series else "", series)
+    return GpuDriver(files, variables)
 
 
 def _option(arguments: list[str], name: str) -> str:

@@ -18,8 +18,8 @@ from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, 
 from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
-from keyquorum_gpu_worker.environment.checks import Check, check_installers, check_jail, check_network
-from keyquorum_gpu_worker.environment.driver import CDI_FOLDERS, PROGRAMS, Driver, find_driver
+from keyquorum_gpu_worker.environment.checks import ProbeOutcome, check_installers, check_network, check_sandbox
+from keyquorum_gpu_worker.environment.driver import CDI_FOLDERS, PROGRAMS, GpuDriver, find_driver
 from keyquorum_gpu_worker.environment.egress import Networks, Note, Relay
 from keyquorum_gpu_worker.environment.software import install
 from keyquorum_gpu_worker.environment.software_cache import Shelf
@@ -59,8 +59,8 @@ class Provider:
         self._cdi = cdi
 
     @cached_property
-    def _checked(self) -> tuple[dict[str, object], list[Check]]:
-        return check_jail(self.scratch)
+    def _checked(self) -> tuple[dict[str, object], list[ProbeOutcome]]:
+        return check_sandbox(self.scratch)
 
     def try_installers(self) -> None:
         """Offer packages and images only if a sample of each is installed and runs. This blocks."""
@@ -74,16 +74,16 @@ class Provider:
         return self._checked[0]
 
     @property
-    def checks(self) -> list[Check]:
+    def checks(self) -> list[ProbeOutcome]:
         return self._checked[1]
 
     @cached_property
-    def nodes(self) -> Check:
+    def nodes(self) -> ProbeOutcome:
         """Whether this machine can be one of several of a job."""
         return check_network(self.network, self.layers)
 
     @cached_property
-    def driver(self) -> Driver | None:
+    def driver(self) -> GpuDriver | None:
         return find_driver(self._cdi)
 
     @cached_property

@@ -31,7 +31,7 @@ def iowr(kind: int, number: int, size: int) -> int:
     return _IOC_WRITE_READ << 30 | size << 16 | kind << 8 | number
 
 
-class Device:
+class CharacterDevice:
     """The device at ``path``. ``next_step`` is the advice in its errors."""
 
     def __init__(self, path: Path, next_step: str, ioctl: Ioctl = kernel_ioctl) -> None:

@@ -18,7 +18,7 @@ from keyquorum_core.attestation.azure.hcl import AZ_SNP, AZ_TDX
 from keyquorum_core.attestation.binding import gpu_digest
 from keyquorum_core.attestation.evidence import NVIDIA_GPU, SERVICE_TOKENS, EvidenceDocument, EvidenceItem, WindowNonce
 from keyquorum_core.attestation.evidence_type import load_type
-from keyquorum_core.attestation.formats.jwt import Token
+from keyquorum_core.attestation.formats.jwt import WebToken
 from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.attestation.nvidia.certificates import claimed_serial
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
@@ -206,7 +206,7 @@ def _azure(kind: str, evidence: bytes, binding: Binding) -> Facts:
 
 
 def _tokens(evidence: bytes, binding: Binding) -> Facts:
-    return {"issuers": [Token.parse(each).claim("iss") for each in json.loads(evidence)]}
+    return {"issuers": [WebToken.parse(each).claim("iss") for each in json.loads(evidence)]}
 
 
 _FACTS: Mapping[str, Callable[[bytes, Binding], Facts]] = {

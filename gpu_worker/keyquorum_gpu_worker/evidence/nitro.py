@@ -20,7 +20,7 @@ from keyquorum_core.attestation.formats import cbor
 from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
+from keyquorum_gpu_worker.evidence.device import CharacterDevice, Ioctl, iowr, kernel_ioctl
 from keyquorum_gpu_worker.evidence.external import run
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 
@@ -38,7 +38,9 @@ class Nitro:
     RAW: ClassVar[int] = iowr(0x0A, 0, _MESSAGE.size)
 
     def __init__(self, path: Path = _DEVICE, ioctl: Ioctl = kernel_ioctl) -> None:
-        self._device = Device(path, "Run the worker inside a Nitro enclave, as root, with the nsm driver.", ioctl)
+        self._device = CharacterDevice(
+            path, "Run the worker inside a Nitro enclave, as root, with the nsm driver.", ioctl
+        )
 
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], Nitro]:

@@ -17,7 +17,7 @@ from keyquorum_core.attestation.azure.evidence import AzureEvidence
 from keyquorum_core.attestation.binding import report_transcript
 from keyquorum_core.attestation.evidence import SERVICE_TOKENS, EvidenceItem
 from keyquorum_core.attestation.formats import base64url
-from keyquorum_core.attestation.formats.jwt import MAX_TOKEN, Token
+from keyquorum_core.attestation.formats.jwt import MAX_TOKEN, WebToken
 from keyquorum_core.attestation.formats.reference_members import bad, one_of
 from keyquorum_core.attestation.naming import hardware_item
 from keyquorum_core.attestation.services import MAX_SERVICES, TYPES
@@ -60,7 +60,7 @@ class ServiceTokens:
         for get in self.services:
             try:
                 token = get(hardware, claims, binding)
-                Token.parse(token)
+                WebToken.parse(token)
                 tokens.append(token)
             except KeyquorumError as error:
                 logger().warning("an attestation service gave no token", why=str(error))

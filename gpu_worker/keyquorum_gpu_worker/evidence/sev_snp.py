@@ -19,7 +19,7 @@ from keyquorum_core.attestation.sev_snp.report import REPORT_BYTES
 from keyquorum_core.attestation.sev_snp.selection import select_endorsements
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
-from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
+from keyquorum_gpu_worker.evidence.device import CharacterDevice, Ioctl, iowr, kernel_ioctl
 from keyquorum_gpu_worker.evidence.source import Binding, read_folder, unavailable
 from keyquorum_gpu_worker.evidence.tsm import TsmReport, TsmReports
 
@@ -52,7 +52,7 @@ class SnpDevice:
     _TABLE_TOO_SMALL = 1  # SNP_GUEST_VMM_ERR_INVALID_LEN
 
     def __init__(self, path: Path = _DEVICE, ioctl: Ioctl = kernel_ioctl) -> None:
-        self._device = Device(path, _NEEDS, ioctl)
+        self._device = CharacterDevice(path, _NEEDS, ioctl)
 
     @property
     def path(self) -> Path:

@@ -20,7 +20,7 @@ from keyquorum_core.attestation.tdx.quote import MAX_COLLATERAL_BYTES
 from keyquorum_core.attestation.tdx.runtime_log import MAX_AREA_BYTES, joined_log
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
+from keyquorum_gpu_worker.evidence.device import CharacterDevice, Ioctl, iowr, kernel_ioctl
 from keyquorum_gpu_worker.evidence.quote_service import QuotingService
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded, unavailable
 from keyquorum_gpu_worker.evidence.tsm import TsmReports
@@ -48,7 +48,7 @@ class TdxDevice:
     _TEE_TYPE = 0x81
 
     def __init__(self, path: Path = _DEVICE, ioctl: Ioctl = kernel_ioctl) -> None:
-        self._device = Device(path, _NEEDS, ioctl)
+        self._device = CharacterDevice(path, _NEEDS, ioctl)
 
     @property
     def path(self) -> Path:

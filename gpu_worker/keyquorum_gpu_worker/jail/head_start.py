@@ -17,7 +17,7 @@ from pathlib import Path
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel, spare
-from keyquorum_gpu_worker.jail.launcher import JailSpec
+from keyquorum_gpu_worker.jail.launcher import SandboxSpec
 from keyquorum_gpu_worker.jail.processes import children_of, end_all
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
@@ -26,7 +26,7 @@ from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
 class HeadStart:
     """A job's folder and user, and the launcher that waits in them. No other job may run until :meth:`close`."""
 
-    def __init__(self, folder: ScratchFolder, user: int | None, spec: JailSpec, launcher: spare.Launcher) -> None:
+    def __init__(self, folder: ScratchFolder, user: int | None, spec: SandboxSpec, launcher: spare.Launcher) -> None:
         self.folder, self.user = folder, user
         self._spec = spec
         self._launcher: spare.Launcher | None = launcher
@@ -48,7 +48,7 @@ class HeadStart:
             return begun
         return None
 
-    def take(self, spec: JailSpec) -> spare.Launcher | None:
+    def take(self, spec: SandboxSpec) -> spare.Launcher | None:
         """The launcher, if it has this specification. It runs what :meth:`program` sends to its report."""
         # A jail that was built for other limits or files must not run the job.
         if replace(spec, arguments=(), environment=self._spec.environment) != self._spec:
@@ -56,7 +56,7 @@ class HeadStart:
         launcher, self._launcher = self._launcher, None
         return launcher
 
-    def program(self, spec: JailSpec) -> bytes:
+    def program(self, spec: SandboxSpec) -> bytes:
         """One line with the arguments, and the variables that the launcher does not have yet."""
         known = self._spec.environment
         further = {name: value for name, value in spec.environment.items() if known.get(name) != value}

@@ -1,6 +1,6 @@
 """The launcher of a job: a child process that confines itself step by step and then executes the job.
 
-``python -I -m keyquorum_gpu_worker.jail.launcher FD`` reads a :class:`JailSpec` from standard input. It reports on
+``python -I -m keyquorum_gpu_worker.jail.launcher FD`` reads a :class:`SandboxSpec` from standard input. It reports on
 descriptor FD, one JSON object per line: ``{"event": "jailed", "layers": {…}}`` just before the job starts, then
 ``{"event": "ended", "code": …, "signal": …}``. After a failed step it reports
 ``{"event": "refused", "step": …, "error": …}``. There are three processes:
@@ -49,7 +49,7 @@ _SHORT_TMP = os.path.join(OWN_FOLDERS, "tmp")  # the path of a UNIX socket has a
 
 
 @dataclass(frozen=True, slots=True)
-class JailSpec:
+class SandboxSpec:
     """The command to run and its limits. Sizes are in bytes, times in seconds."""
 
     arguments: tuple[str, ...]
@@ -97,16 +97,16 @@ class JailSpec:
         return json.dumps({each.name: getattr(self, each.name) for each in fields(self)}).encode()
 
     @staticmethod
-    def from_json(data: bytes) -> JailSpec:
+    def from_json(data: bytes) -> SandboxSpec:
         """Read the output of :meth:`to_json`. Other data raises :class:`TypeError` or :class:`ValueError`."""
         members = json.loads(data)
         for name in ("arguments", "readable", "writable", "groups"):
             members[name] = tuple(members[name])
-        return JailSpec(**members)
+        return SandboxSpec(**members)
 
 
 class _Launcher:
-    def __init__(self, spec: JailSpec, report: int) -> None:
+    def __init__(self, spec: SandboxSpec, report: int) -> None:
         self._spec = spec
         self._report = report
         self._worker = os.getppid()
@@ -171,7 +171,7 @@ class _Launcher:
         if spec.environment.get("TMPDIR") in writable:
             writable[_SHORT_TMP], spec.environment["TMPDIR"] = writable[spec.environment["TMPDIR"]], _SHORT_TMP
         machine = (*(landlock.KERNEL if spec.image else landlock.SYSTEM), *spec.readable, *spec.devices)
-        view = own_root.View(machine, spec.mounts, writable, spec.texts, spec.image, spec.memory_bytes)
+        view = own_root.FileSystemView(machine, spec.mounts, writable, spec.texts, spec.image, spec.memory_bytes)
         sys.meta_path.clear()  # a later import would load a file of the image, with this process's privileges
         hidden = own_root.replace_root(view, hide_sockets=landlock.landlock_abi() < landlock.SOCKETS_ABI)
         self._layers["sockets"] = hidden and namespaces.start_loopback()
@@ -469,7 +469,7 @@ def main() -> NoReturn:
     if not given:  # the worker has ended
         sys.exit(REFUSED_STATUS)
     kernel.prctl(kernel.PR_SET_DUMPABLE, 1)  # to write its own files in /proc, until "protect memory"
-    spec = JailSpec.from_json(given)
+    spec = SandboxSpec.from_json(given)
     gc.disable()
     _Launcher(spec, report).run()
 

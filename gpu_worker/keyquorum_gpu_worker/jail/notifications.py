@@ -26,7 +26,7 @@ _PAGE = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class SystemCall:
     """One waiting system call. It gets exactly one answer."""
 
     listener: int
@@ -83,7 +83,7 @@ class Call:
         fcntl.ioctl(self.listener, _IS_VALID, struct.pack("=Q", self.identifier))
 
 
-Handler = Callable[[Call], None]
+Handler = Callable[[SystemCall], None]
 """Answers a call. If it raises :class:`OSError`, the call fails with that error."""
 
 
@@ -101,7 +101,7 @@ def serve(listener: int, handlers: Mapping[str, Handler]) -> None:
         except (FileNotFoundError, InterruptedError):
             continue
         identifier, thread, _, number, _, _, *arguments = _NOTIFICATION.unpack(received)
-        call = Call(listener, identifier, thread, tuple(arguments))
+        call = SystemCall(listener, identifier, thread, tuple(arguments))
         try:
             by_number[number](call)
         except OSError as error:
@@ -123,7 +123,7 @@ def available() -> bool:
             kernel.prctl(kernel.PR_SET_DUMPABLE, 1)  # as after exec
             listener = seccomp.install(gpu=False, metadata=True, sockets=False, supervised=("listen",))
             try:
-                Call(listener, 0, 0, ()).give(listener, 0)
+                SystemCall(listener, 0, 0, ()).give(listener, 0)
             except FileNotFoundError:  # no such call; older kernels refuse the request itself
                 os.write(writing, b"y")
                 signal.pause()

@@ -38,7 +38,7 @@ _LINKS = {
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class FileSystemView:
     """The files that a job sees. The keys of the mappings are paths in the job."""
 
     machine: Sequence[str]
@@ -53,7 +53,7 @@ class View:
     """The size of each :data:`PRIVATE` folder."""
 
 
-def replace_root(view: View, *, hide_sockets: bool) -> bool:
+def replace_root(view: FileSystemView, *, hide_sockets: bool) -> bool:
     """Replace the root folder. Returns False if ``hide_sockets`` was asked for, but the kernel cannot do it.
 
     Raises :class:`OSError` if it fails in the middle. The job must then not run.
@@ -110,7 +110,7 @@ def inside(path: str, folders: Iterable[str]) -> bool:
     return any(path == folder or path.startswith(folder.rstrip("/") + "/") for folder in folders)
 
 
-def _mount_root(view: View, handles: Mapping[str, int], links: Mapping[str, str]) -> None:
+def _mount_root(view: FileSystemView, handles: Mapping[str, int], links: Mapping[str, str]) -> None:
     """Mount the skeleton, the image and the job's private file systems at :data:`_ROOT`."""
     image = _handle(view.image) if view.image else None
     kernel.mount_tmpfs(_STAGE, mode=0o755, size=16 << 20)

@@ -87,7 +87,7 @@ def choose_base(configured: Path | None) -> Path:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class FolderUsage:
     """The contents of folders: allocated bytes, number of entries, greatest depth, and whether the worker may not read
     some of them (``closed``)."""
 
@@ -357,7 +357,7 @@ def _same_folder(path: str, seen: os.stat_result | None) -> Iterator[int]:
         os.close(descriptor)
 
 
-def measure(*folders: Path, most: int = 10 * MAX_ENTRIES) -> Held:
+def measure(*folders: Path, most: int = 10 * MAX_ENTRIES) -> FolderUsage:
     """Measure the contents of folders. Links are not followed. Counting stops just above ``most`` entries."""
     size = entries = deepest = 0
     closed = False
@@ -382,7 +382,7 @@ def measure(*folders: Path, most: int = 10 * MAX_ENTRIES) -> Held:
             closed = True
         except OSError as error:  # usually, the folder is already removed
             closed |= error.errno == errno.ENAMETOOLONG  # a job could hide any amount of data there
-    return Held(size, entries, deepest, closed)
+    return FolderUsage(size, entries, deepest, closed)
 
 
 JobFolder = ScratchFolder  # its name in release 0.2

@@ -16,7 +16,7 @@ from functools import partial
 
 from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.namespaces import closed_ancestors
-from keyquorum_gpu_worker.jail.notifications import Call, Handler
+from keyquorum_gpu_worker.jail.notifications import Handler, SystemCall
 from keyquorum_gpu_worker.jail.own_root import inside
 
 SHARED_MEMORY = "/dev/shm"  # noqa: S108 - only the name; the files are in the job's folder
@@ -63,10 +63,10 @@ class ThreadNames:
     def __init__(self, proc: int) -> None:
         self._proc = proc
 
-    def handlers(self, otherwise: Callable[[Call, str, int, int], None] | None = None) -> dict[str, Handler]:
+    def handlers(self, otherwise: Callable[[SystemCall, str, int, int], None] | None = None) -> dict[str, Handler]:
         """``otherwise`` answers for other files. It gets their path, the flags and the mode."""
 
-        def handle(position: int, call: Call) -> None:
+        def handle(position: int, call: SystemCall) -> None:
             path, flags = call.path(position), call.integer(position + 1)
             named = _THREAD_NAME.fullmatch(path)
             if named and flags & _WRITES:
@@ -81,7 +81,7 @@ class ThreadNames:
     def with_process_numbers(self) -> dict[str, Handler]:
         """Also answers CUDA's look at /proc/PID/ns/pid. In the machine's /proc, that number is another process."""
 
-        def handle(position: int, call: Call) -> None:
+        def handle(position: int, call: SystemCall) -> None:
             if not _PROCESS_NAMESPACE.fullmatch(call.path(position)):
                 call.hand_back()
                 return
@@ -94,7 +94,7 @@ class ThreadNames:
 
         return {**self.handlers(), "stat": partial(handle, 0), "newfstatat": partial(handle, 1)}
 
-    def _open(self, call: Call, thread: int, flags: int) -> None:
+    def _open(self, call: SystemCall, thread: int, flags: int) -> None:
         # Only descendants are searched. The kernel also refuses a write from another process than the thread's own.
         pending = ["self"]
         while pending:
@@ -161,7 +161,7 @@ class ServedFiles:
             )
         return out
 
-    def open(self, call: Call, path: str, flags: int, mode: int) -> None:
+    def open(self, call: SystemCall, path: str, flags: int, mode: int) -> None:
         if shared := self._in_shared_memory(path):
             # Without O_NOFOLLOW, a link could make the supervisor open its own memory.
             _give(call, os.open(shared, flags | os.O_NOFOLLOW, mode & 0o700), flags)
@@ -188,14 +188,14 @@ class ServedFiles:
                 return source + path.removeprefix(target)
         return self._places.get(path, "")
 
-    def _unlink(self, position: int, call: Call) -> None:
+    def _unlink(self, position: int, call: SystemCall) -> None:
         if shared := self._in_shared_memory(call.path(position)):
             os.unlink(shared)
             call.succeed()
         else:
             call.hand_back()
 
-    def _link(self, first: int, second: int, call: Call) -> None:
+    def _link(self, first: int, second: int, call: SystemCall) -> None:
         old, new = (self._in_shared_memory(call.path(position)) for position in (first, second))
         if old and new:
             os.link(old, new, follow_symlinks=False)
@@ -203,7 +203,9 @@ class ServedFiles:
         else:
             call.hand_back()
 
-    def _look(self, position: int, action: Callable[[Call, int], None], call: Call, *, follow: bool = True) -> None:
+    def _look(
+        self, position: int, action: Callable[[SystemCall, int], None], call: SystemCall, *, follow: bool = True
+    ) -> None:
         if source := self._source(call.path(position)):
             with opened_inside(source, self._sources, follow=follow) as handle:
                 action(call, handle)
@@ -211,30 +213,30 @@ class ServedFiles:
         else:
             call.hand_back()
 
-    def _fstatat(self, call: Call) -> None:
+    def _fstatat(self, call: SystemCall) -> None:
         follow = not call.integer(3) & _AT_SYMLINK_NOFOLLOW
         self._look(1, lambda call, file: call.write(2, kernel.raw_stat(file)), call, follow=follow)
 
-    def _statx(self, call: Call) -> None:
+    def _statx(self, call: SystemCall) -> None:
         follow = not call.integer(2) & _AT_SYMLINK_NOFOLLOW
         self._look(1, lambda call, file: call.write(4, kernel.raw_statx(file, call.integer(3))), call, follow=follow)
 
-    def _chmod(self, call: Call) -> None:
+    def _chmod(self, call: SystemCall) -> None:
         self._set_mode(call, _seen_from(call, _AT_FDCWD, call.path(0)), call.integer(1))
 
-    def _fchmod(self, call: Call) -> None:
+    def _fchmod(self, call: SystemCall) -> None:
         self._set_mode(call, f"/proc/{call.thread}/fd/{call.integer(0)}", call.integer(1))
 
-    def _fchmodat(self, call: Call) -> None:
+    def _fchmodat(self, call: SystemCall) -> None:
         self._set_mode(call, _seen_from(call, call.integer(0), call.path(1)), call.integer(2))
 
-    def _set_mode(self, call: Call, path: str, mode: int) -> None:
+    def _set_mode(self, call: SystemCall, path: str, mode: int) -> None:
         with opened_inside(path, self._own) as handle:
             os.chmod(f"/proc/self/fd/{handle}", mode & 0o777)
         call.succeed()
 
 
-def _seen_from(call: Call, folder: int, path: str) -> str:
+def _seen_from(call: SystemCall, folder: int, path: str) -> str:
     """The supervisor's name for a path of the calling thread."""
     if not path:
         raise FileNotFoundError(errno.ENOENT, "no path")
@@ -243,28 +245,28 @@ def _seen_from(call: Call, folder: int, path: str) -> str:
     return os.path.join(f"/proc/{call.thread}", "cwd" if folder == _AT_FDCWD else f"fd/{folder}", path)
 
 
-def _give(call: Call, descriptor: int, flags: int) -> None:
+def _give(call: SystemCall, descriptor: int, flags: int) -> None:
     try:
         call.give(descriptor, flags)
     finally:
         os.close(descriptor)
 
 
-def _access(position: int, call: Call, file: int) -> None:
+def _access(position: int, call: SystemCall, file: int) -> None:
     if call.integer(position) & os.W_OK:
         raise OSError(errno.EROFS, "read-only")
     if not os.access(f"/proc/self/fd/{file}", call.integer(position)):
         raise PermissionError(errno.EACCES, "not allowed")
 
 
-def _no_link(call: Call, file: int) -> None:
+def _no_link(call: SystemCall, file: int) -> None:
     raise OSError(errno.EINVAL, "data sets contain no links")
 
 
-def _no_xattr(call: Call, file: int) -> None:
+def _no_xattr(call: SystemCall, file: int) -> None:
     raise OSError(errno.ENOTSUP, "no extended attributes")
 
 
-def _explain_chdir(call: Call, file: int) -> None:
+def _explain_chdir(call: SystemCall, file: int) -> None:
     os.write(2, b"[keyquorum: on a worker without namespaces, a data set cannot be the working folder; use its path]\n")
     raise OSError(errno.ENOTSUP, "only the kernel can change the working folder")

@@ -21,7 +21,7 @@ import threading
 from collections.abc import Callable, Sequence
 
 from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.notifications import Call, Handler
+from keyquorum_gpu_worker.jail.notifications import Handler, SystemCall
 from keyquorum_gpu_worker.jail.processes import descendants
 from keyquorum_gpu_worker.jail.served_files import opened_inside
 
@@ -98,7 +98,7 @@ class ServedSockets:
     def handlers(self) -> dict[str, Handler]:
         return {"socket": self._create, "bind": self._bind, "listen": self._listen, "connect": self._connect}
 
-    def _create(self, call: Call) -> None:
+    def _create(self, call: SystemCall) -> None:
         if len(self._unconnected) >= _MOST_UNCONNECTED:
             self._forget_closed()
         if len(self._unconnected) >= _MOST_UNCONNECTED:
@@ -122,7 +122,7 @@ class ServedSockets:
             return socket.socket(family, kind)
         raise OSError(errno.EAFNOSUPPORT if family == socket.AF_INET6 else errno.EPERM, "not for jobs")
 
-    def _find(self, call: Call, otherwise: int) -> tuple[str, socket.socket]:
+    def _find(self, call: SystemCall, otherwise: int) -> tuple[str, socket.socket]:
         name = os.readlink(f"/proc/{call.thread}/fd/{call.integer(0)}")
         if name not in self._unconnected:
             raise OSError(otherwise, "the socket is in use")
@@ -140,7 +140,7 @@ class ServedSockets:
             self._unconnected.pop(name).close()
         self._owners = {path: name for path, name in self._owners.items() if name in held}
 
-    def _bind(self, call: Call) -> None:
+    def _bind(self, call: SystemCall) -> None:
         name, own = self._find(call, errno.EINVAL)
         address = _address(call, own)
         if own.family == socket.AF_INET:
@@ -171,7 +171,7 @@ class ServedSockets:
     def _file_for(self, abstract: bytes) -> str:
         return f"{self._names}/{hashlib.sha256(abstract).hexdigest()[:32]}"
 
-    def _listen(self, call: Call) -> None:
+    def _listen(self, call: SystemCall) -> None:
         name = os.readlink(f"/proc/{call.thread}/fd/{call.integer(0)}")
         own = self._unconnected.get(name)
         if own is not None:  # otherwise it listens already, and keeps its backlog
@@ -185,7 +185,7 @@ class ServedSockets:
         if own.family == socket.AF_INET and own.getsockname()[0] != self._loopback.address:
             own.bind((self._loopback.address, 0))
 
-    def _connect(self, call: Call) -> None:
+    def _connect(self, call: SystemCall) -> None:
         name, own = self._find(call, errno.EISCONN)
         address = _address(call, own)
         with contextlib.ExitStack() as stack:
@@ -204,7 +204,9 @@ class ServedSockets:
             arguments = (call, name, own, target, stack.pop_all().close)
             threading.Thread(target=self._finish, args=arguments, daemon=True).start()
 
-    def _finish(self, call: Call, name: str, own: socket.socket, target: bytes, release: Callable[[], None]) -> None:
+    def _finish(
+        self, call: SystemCall, name: str, own: socket.socket, target: bytes, release: Callable[[], None]
+    ) -> None:
         code = kernel.connect(own.fileno(), target)
         release()
         self._connecting.release()
@@ -225,7 +227,7 @@ class ServedSockets:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the job does not listen there")
         return struct.pack("=H", socket.AF_INET) + struct.pack("!H4s8x", port, socket.inet_aton(loopback.address))
 
-    def _unix_target(self, call: Call, address: bytes) -> str:
+    def _unix_target(self, call: SystemCall, address: bytes) -> str:
         if address[2:3] != b"\0":
             return os.path.join(f"/proc/{call.thread}/cwd", os.fsdecode(address[2:].partition(b"\0")[0]))
         path = self._file_for(address[2:])
@@ -234,7 +236,7 @@ class ServedSockets:
         return path
 
 
-def _address(call: Call, own: socket.socket) -> bytes:
+def _address(call: SystemCall, own: socket.socket) -> bytes:
     if not 2 <= call.integer(2) <= _MAX_ADDRESS:
         raise OSError(errno.EINVAL, "not an address")
     address = call.read(call.arguments[1], call.integer(2))

@@ -17,7 +17,7 @@ from pathlib import Path
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import fuse, kernel, landlock, namespaces
-from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS, JailSpec
+from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS, SandboxSpec
 from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, ScratchFolder
 
@@ -197,7 +197,7 @@ def device_groups() -> tuple[int, ...]:
 
 def specify(
     entrypoint: tuple[str, ...], folder: ScratchFolder, resources: Resources, user: int | None, setup: Setup
-) -> JailSpec:
+) -> SandboxSpec:
     """Raises :class:`RefusedError` (``JOB_FAILED``) for a mount that would hide something."""
     memory = resources.memory_mib << 20
     environment = {**_environment(folder, resources, setup.gpus), **setup.variables}
@@ -213,7 +213,7 @@ def specify(
     _check_mounts(list(setup.mounts), () if setup.image else (*readable, str(folder.path)))
     destinations = [each.split(":") for each in setup.egress]
     addresses = {name: f"127.77.0.{number}" for number, (name, _) in enumerate(destinations, 1)}
-    spec = JailSpec(
+    spec = SandboxSpec(
         arguments=entrypoint,
         environment=environment,
         folder=setup.start or str(folder.work),
@@ -241,7 +241,7 @@ def specify(
     return _at_fixed_place(spec, str(folder.path)) if setup.image or setup.network else spec
 
 
-def _on_network(spec: JailSpec, setup: Setup, network: JobNetwork) -> JailSpec:
+def _on_network(spec: SandboxSpec, setup: Setup, network: JobNetwork) -> SandboxSpec:
     path, mounts = spec.environment["PATH"], spec.mounts
     if (packages := setup.python.parents[1]) in setup.readable:  # mpirun expects its programs at one path everywhere
         path, mounts = f"{_PACKAGES}/bin:{path}", {**mounts, _PACKAGES: str(packages)}
@@ -256,7 +256,7 @@ def _on_network(spec: JailSpec, setup: Setup, network: JobNetwork) -> JailSpec:
     )
 
 
-def _at_fixed_place(spec: JailSpec, folder: str) -> JailSpec:
+def _at_fixed_place(spec: SandboxSpec, folder: str) -> SandboxSpec:
     """Move the job's folders to a fixed place. At the worker's own path, they could hide a part of an image, and
     would differ between the ranks of a job."""
 

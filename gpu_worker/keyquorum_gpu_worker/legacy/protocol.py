@@ -12,22 +12,22 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.epochs import EpochRules, confirm, rules_of
 from keyquorum_gpu_worker.coordinator.standing import require_standing
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 
 
-class Protocol(NamedTuple):
+class WorkerProtocol(NamedTuple):
     """The checks that differ."""
 
-    rules_of: Callable[[Claimed[pb.Job], Manifest, Roster], EpochRules]
+    rules_of: Callable[[UnverifiedValue[pb.Job], Manifest, Roster], EpochRules]
     confirm: Callable[..., Awaitable[None]]
-    require_standing: Callable[[Link, Roster, Manifest, bytes], Awaitable[None]]
+    require_standing: Callable[[CoordinatorLink, Roster, Manifest, bytes], Awaitable[None]]
 
 
-def _older_rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
+def _older_rules_of(claimed: UnverifiedValue[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
     """The roster's rule counts if there is no certificate that the worker can verify. Release 0.1 sends none."""
     job = to_verify(claimed)
     if not job.certificate:
@@ -43,8 +43,8 @@ async def _ask_no_one(*_: object, **__: object) -> None:
     """Custodians may be of release 0.2, which makes no statements."""
 
 
-_OLDER: Final = Protocol(_older_rules_of, _ask_no_one, _ask_no_one)
+_OLDER: Final = WorkerProtocol(_older_rules_of, _ask_no_one, _ask_no_one)
 
 
-def protocol_of(roster: Roster) -> Protocol:
-    return Protocol(rules_of, confirm, require_standing) if roster.cluster_id else _OLDER
+def protocol_of(roster: Roster) -> WorkerProtocol:
+    return WorkerProtocol(rules_of, confirm, require_standing) if roster.cluster_id else _OLDER

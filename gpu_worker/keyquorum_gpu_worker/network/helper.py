@@ -106,7 +106,7 @@ def _become_wireguard_go(parent: socket.socket, program: str, tun: int) -> None:
     worker = os.getppid()
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a core file would have the keys
     _unshare(kernel.CLONE_NEWNS)  # a user namespace made here is not the job's, so the job cannot look into it
-    view = own_root.View((*_LIBRARIES, program), {_WATCHED: program}, {}, {}, "", 1 << 16)
+    view = own_root.FileSystemView((*_LIBRARIES, program), {_WATCHED: program}, {}, {}, "", 1 << 16)
     own_root.replace_root(view, hide_sockets=False)
     # Whoever connects to this socket can read the keys. It loses its name after the worker's one connection.
     listener, control = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)

@@ -29,7 +29,7 @@ _KEY_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True)
-class Peer:
+class NetworkPeer:
     rank: int
     public_key: bytes
     endpoint: str
@@ -79,7 +79,7 @@ class Network:
                 return port
         raise OSError(f"no UDP port from {ports[0]} to {ports[-1]} is free")
 
-    def join(self, peers: Sequence[Peer], preshared_key: bytes) -> None:
+    def join(self, peers: Sequence[NetworkPeer], preshared_key: bytes) -> None:
         """Accept these ranks, whose keys the caller has verified. ``peers`` has all of them in order, also this one.
 
         Raises :class:`MalformedError` and :class:`RefusedError`."""

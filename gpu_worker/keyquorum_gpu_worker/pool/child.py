@@ -20,13 +20,13 @@ from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.stopping import run_until_stopped
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified
 from keyquorum_runtime.system import logs
 from keyquorum_runtime.system.lifetime import run_service
 from keyquorum_runtime.system.process import harden
 
 
-async def _run(worker: Worker, job: Claimed[pb.Job]) -> None:
+async def _run(worker: Worker, job: UnverifiedValue[pb.Job]) -> None:
     loop = asyncio.get_running_loop()
 
     def closed() -> None:
@@ -51,7 +51,7 @@ def main() -> None:
         if cpus:
             os.sched_setaffinity(0, map(int, cpus))
         job_hex, _, roster_hex = sys.stdin.readline().partition(" ")
-        job = as_claimed(pb.Job.FromString(bytes.fromhex(job_hex)))
+        job = as_unverified(pb.Job.FromString(bytes.fromhex(job_hex)))
         # A pool of release 0.2 sends no roster. It can still be running after its packages were upgraded.
         roster = Roster.parse(bytes.fromhex(roster_hex)) if roster_hex else None
         run_service(_run(Worker(load_config(Path(directory)), roster), job))

@@ -16,14 +16,14 @@ from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.machine.shares import MachinePart
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.system.logs import logger
 
 _PAUSE_SECONDS = 5.0
 
 
-class Pool:
+class JobPool:
     """Runs at most ``most`` jobs at the same time for the worker in ``directory``."""
 
     def __init__(self, worker: Worker, directory: Path, most: int) -> None:
@@ -32,7 +32,7 @@ class Pool:
         self._most = most
         self._shares: dict[str, MachinePart] = {}
         self._processes: set[asyncio.subprocess.Process] = set()
-        self._claim: asyncio.Task[Claimed[pb.Job]] | None = None
+        self._claim: asyncio.Task[UnverifiedValue[pb.Job]] | None = None
         self._draining = False
 
     async def serve(self, ended: Callable[[JobEnd], None]) -> None:
@@ -70,7 +70,7 @@ class Pool:
     def _free(self) -> MachinePart:
         return self._worker.share.without(self._shares.values())
 
-    async def _next(self) -> Claimed[pb.Job]:
+    async def _next(self) -> UnverifiedValue[pb.Job]:
         free = self._free()
         room = pb.Room(running=list(self._shares), gpus=len(free.gpus), cpus=len(free.cpus), memory_mib=free.memory_mib)
         while True:
@@ -80,14 +80,14 @@ class Pool:
                 logger().error("cannot run jobs at present; trying again after a pause", **error.as_dict())
                 await asyncio.sleep(_PAUSE_SECONDS)
 
-    def _share_for(self, job: Claimed[pb.Job]) -> MachinePart:
+    def _share_for(self, job: UnverifiedValue[pb.Job]) -> MachinePart:
         """The job's process verifies the manifest, and refuses a job whose share has too few GPUs."""
         try:
             return self._free().part_for(peek_manifest(hint(job).manifest).resources)
         except KeyquorumError:
             return MachinePart((), (), 0)
 
-    async def _run(self, job: Claimed[pb.Job], ended: Callable[[JobEnd], None]) -> None:
+    async def _run(self, job: UnverifiedValue[pb.Job], ended: Callable[[JobEnd], None]) -> None:
         said = b""
         try:
             await self._worker.report(hint(job).job_id, "attesting", seat=hint(job).seat)  # the process needs time
@@ -103,7 +103,7 @@ class Pool:
         if said:
             ended(JobEnd(**json.loads(said)))
 
-    async def _in_process(self, job: Claimed[pb.Job], share: MachinePart) -> bytes:
+    async def _in_process(self, job: UnverifiedValue[pb.Job], share: MachinePart) -> bytes:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "keyquorum_gpu_worker.pool.child"),
             *map(str, (self._directory, *share.cpus)),

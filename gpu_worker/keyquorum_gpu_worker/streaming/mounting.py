@@ -14,14 +14,14 @@ from keyquorum_core.datasets.body import BodyCipher
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_gpu_worker.coordinator.data_download import cache_of
 from keyquorum_gpu_worker.coordinator.transfer import patient
-from keyquorum_gpu_worker.streaming.server import Server
+from keyquorum_gpu_worker.streaming.server import FuseServer
 from keyquorum_gpu_worker.streaming.tree import read_tree
-from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
+from keyquorum_gpu_worker.streaming.window import AbandonedError, BlockWindow
 from keyquorum_runtime.blocks.buffers import Buffers
-from keyquorum_runtime.blocks.transfer import Transfer
+from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.caller.transfer import Waits
 
 _PAGE_VISITS: Final = 4  # FUSE looks up each page that it copies, so huge pages are worth their cost this much earlier
@@ -35,7 +35,7 @@ class Mount(Protocol):
 
 
 async def mount_data_set(
-    link: Link,
+    link: CoordinatorLink,
     config: WorkerConfig,
     job_id: str,
     header: DataSetHeader,
@@ -62,7 +62,7 @@ async def mount_data_set(
     """
     loop, kept = asyncio.get_running_loop(), cache_of(config)
     cipher = BodyCipher(key, header.description.body_size)
-    transfer = Transfer(link, header, partial(patient, until), waits, job_id=job_id)
+    transfer = BlockTransfer(link, header, partial(patient, until), waits, job_id=job_id)
     layout, ended, errors = transfer.layout, asyncio.Event(), list[KeyquorumError]()
     fetched, digests = bytearray(layout.count), list[bytes]()
     plain = Buffers(_PAGE_VISITS * layout.body_size)
@@ -106,7 +106,7 @@ async def mount_data_set(
         with suppress(RuntimeError):  # the event loop has ended
             loop.call_soon_threadsafe(ended.set)
 
-    window = Window(
+    window = BlockWindow(
         lambda index: asyncio.run_coroutine_threadsafe(load(index), loop), cipher.count, cipher.plaintext_size
     )
     _SERVING.add(serving := asyncio.create_task(serve()))
@@ -121,7 +121,7 @@ async def mount_data_set(
         except AbandonedError:
             raise errors[0] from None
         owner = os.geteuid() if user is None else user, os.getegid() if group is None else group
-        Server(_mount(mount, target, folder=nodes[0].children is not None), nodes, window, owner, end, mode, room)
+        FuseServer(_mount(mount, target, folder=nodes[0].children is not None), nodes, window, owner, end, mode, room)
     except BaseException:
         end()
         raise

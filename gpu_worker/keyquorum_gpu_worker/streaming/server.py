@@ -23,8 +23,8 @@ from typing import Final
 
 from keyquorum_gpu_worker.jail.fuse import READ_AHEAD
 from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
-from keyquorum_gpu_worker.streaming.tree import Node
-from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
+from keyquorum_gpu_worker.streaming.tree import FileNode
+from keyquorum_gpu_worker.streaming.window import AbandonedError, BlockWindow
 
 _IN: Final = struct.Struct("=IIQQIIII")
 _OUT: Final = struct.Struct("=IiQ")
@@ -63,7 +63,7 @@ _READ: Final = int(_Op.READ)
 _UNANSWERED: Final = frozenset(map(int, (_Op.FORGET, _Op.BATCH_FORGET, _Op.INTERRUPT)))
 
 
-class Server:
+class FuseServer:
     """Answers on ``device`` in its own threads. After the unmount, it closes ``device`` and calls ``ended``.
 
     The files belong to ``owner``, a user and a group. Those who may read them by ``mode`` may also enter the folders
@@ -72,8 +72,8 @@ class Server:
     def __init__(
         self,
         device: int,
-        nodes: Sequence[Node],
-        window: Window,
+        nodes: Sequence[FileNode],
+        window: BlockWindow,
         owner: tuple[int, int],
         ended: Callable[[], None],
         mode: int = 0o400,
@@ -118,7 +118,7 @@ class Server:
             _, operation, unique, number, _, _, process, _ = _IN.unpack_from(request)
             if operation in _UNANSWERED:
                 continue
-            node = self._nodes[number - 1] if 0 < number <= len(self._nodes) else Node()
+            node = self._nodes[number - 1] if 0 < number <= len(self._nodes) else FileNode()
             error, answer = 0, _NOTHING
             try:
                 # Each copy empties the processor's cache, so every line that a read passes is slow.
@@ -139,7 +139,7 @@ class Server:
             except OSError:  # the reader may be gone
                 continue
 
-    def _answer(self, operation: int, number: int, node: Node, body: bytes) -> Sequence[bytes]:
+    def _answer(self, operation: int, number: int, node: FileNode, body: bytes) -> Sequence[bytes]:
         match operation:
             case _Op.LOOKUP:
                 found = (node.children or {}).get(body.rstrip(b"\0"))

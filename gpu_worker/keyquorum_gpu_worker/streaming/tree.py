@@ -14,7 +14,7 @@ _MOST_NODES: Final = 500_000  # each takes some hundred bytes of the worker's me
 
 
 @dataclass(slots=True)
-class Node:
+class FileNode:
     """A file, or a folder if it has ``children``: their numbers by name. The first node has the number 1."""
 
     offset: int = 0
@@ -36,13 +36,13 @@ class _Start(RawIOBase):
         return len(data)
 
 
-def read_tree(layout: str, size: int, read: Callable[[int, int], list[memoryview]]) -> list[Node]:
+def read_tree(layout: str, size: int, read: Callable[[int, int], list[memoryview]]) -> list[FileNode]:
     """The nodes of a plaintext of ``size`` bytes. Raises ``BUNDLE`` for a bad listing, and ``TOO_LARGE``."""
     if layout != "folder":
-        return [Node(0, size)]
-    source, nodes, offset = _Start(read), [Node(children={})], 0
+        return [FileNode(0, size)]
+    source, nodes, offset = _Start(read), [FileNode(children={})], 0
 
-    def add(names: dict[bytes, int], name: bytes, node: Node) -> int:
+    def add(names: dict[bytes, int], name: bytes, node: FileNode) -> int:
         if len(nodes) >= _MOST_NODES:
             message, step = "the data set has too many files to be streamed", "Put small files into archives."
             raise MalformedError(Reason.TOO_LARGE, message, expected=f"at most {_MOST_NODES}", next_step=step)
@@ -54,19 +54,19 @@ def read_tree(layout: str, size: int, read: Callable[[int, int], list[memoryview
         names = nodes[0].children
         for each in folders:
             if names is not None:
-                names = nodes[(names.get(each) or add(names, each, Node(children={}))) - 1].children
+                names = nodes[(names.get(each) or add(names, each, FileNode(children={}))) - 1].children
         if names is None:
             raise MalformedError(Reason.BUNDLE, "a name in the sealed folder is both a file and a folder")
         return names, name
 
     for entry in read_listing(source):
-        node = Node(offset, entry.size, entry.executable)
+        node = FileNode(offset, entry.size, entry.executable)
         if entry.same_as:
             names, name = place(entry.same_as)
             if name not in names or nodes[names[name] - 1].children is not None:
                 raise MalformedError(Reason.BUNDLE, "a link in the sealed folder leads to no file")
             same = nodes[names[name] - 1]
-            node = Node(same.offset, same.size, same.executable)
+            node = FileNode(same.offset, same.size, same.executable)
         names, name = place(entry.name)
         if add(names, name, node) != len(nodes):
             raise MalformedError(Reason.BUNDLE, "a name in the sealed folder is both a file and a folder")

@@ -25,7 +25,7 @@ class AbandonedError(Exception):
     """No one waits for these bytes any more."""
 
 
-class Window:
+class BlockWindow:
     """``load(index)`` starts to fetch, verify and decrypt a block. Any thread may read.
 
     A block that cannot be loaded is never reported to a reader: a program might skip the file, and so let the store

@@ -29,11 +29,24 @@ MODULES: Final = {
     "keyquorum_protos.wire.witness_http": "keyquorum_runtime.listeners.witness_http",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
+    "keyquorum_runtime.blocks.layout": {
+        "Layout": "keyquorum_runtime.blocks.layout:BlockLayout",
+    },
+    "keyquorum_runtime.blocks.transfer": {
+        "Transfer": "keyquorum_runtime.blocks.transfer:BlockTransfer",
+    },
     "keyquorum_runtime.disk.files": {
         "parse_toml": "keyquorum_core.encoding.text_files:parse_toml",
     },
+    "keyquorum_runtime.joining.dialogue": {
+        "show_words": "keyquorum_runtime.joining.dialogue:show_phrase",
+    },
     "keyquorum_runtime.joining.memory": {
         "Memory": "keyquorum_runtime.joining.memory:JoiningStore",
+    },
+    "keyquorum_runtime.rpc.guard": {
+        "Guard": "keyquorum_runtime.rpc.guard:RpcGuard",
+        "Peer": "keyquorum_runtime.rpc.guard:AuthenticatedPeer",
     },
     "keyquorum_runtime.timestamps": {
         "LAST_SECOND": "keyquorum_core.times:LAST_SECOND",

@@ -20,7 +20,7 @@ SAME_HOST: Final = "http://:"
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class BlockLayout:
     """The blocks of one data set. Those before :attr:`count` are its body; the next one lists their digests.
 
     Raises :class:`MalformedError` (``TOO_LARGE``) for a size that cannot be stored."""

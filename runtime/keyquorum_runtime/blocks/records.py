@@ -64,7 +64,7 @@ def generation_at(now: float) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class StoreRecord:
     """``tables`` has the rows by the name of their table. Without any, the thing was deleted."""
 
     cluster_id: str
@@ -77,7 +77,7 @@ class Record:
         return json.dumps(members, separators=(",", ":")).encode()
 
     @staticmethod
-    def parse(data: bytes) -> Record:
+    def parse(data: bytes) -> StoreRecord:
         """Raises :class:`MalformedError`."""
         if len(data) > MAX_RECORD:
             raise MalformedError(Reason.TOO_LARGE, "the record is too large", expected=f"at most {MAX_RECORD} bytes")
@@ -90,7 +90,7 @@ class Record:
                 raise MalformedError(Reason.UNSUPPORTED, "a later release has written this record", expected="format 1")
             case {"format": 1, "cluster_id": str(cluster_id), "tables": dict(tables)}:
                 if all(isinstance(rows, list) and rows for rows in tables.values()):
-                    return Record(cluster_id, {name: list(map(decode_row, rows)) for name, rows in tables.items()})
+                    return StoreRecord(cluster_id, {name: list(map(decode_row, rows)) for name, rows in tables.items()})
         raise _malformed("it lacks a field")
 
 

@@ -22,10 +22,10 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direct
-from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
+from keyquorum_runtime.blocks.layout import PIECE_BYTES, BlockLayout, split_digests
 from keyquorum_runtime.blocks.read_urls import ReadUrls
 from keyquorum_runtime.blocks.write_urls import WriteUrls
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, ignored, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, ignored, to_verify
 from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
 
@@ -47,7 +47,7 @@ class Coordinator(Protocol):
     def transient(self, error: grpc.aio.AioRpcError) -> bool: ...
 
 
-class Transfer(Direct):
+class BlockTransfer(Direct):
     """Use it in an ``async with`` block, whose end waits for its threads.
 
     ``patience`` makes the pauses between the attempts for one block. ``waits`` gets the reason for each pause or
@@ -63,7 +63,7 @@ class Transfer(Direct):
         connections: int = CONNECTIONS,
         job_id: str = "",
     ) -> None:
-        self.layout = Layout(header.digest, header.description.body_size, header.description.block_hash)
+        self.layout = BlockLayout(header.digest, header.description.body_size, header.description.block_hash)
         self.root = bytes.fromhex(header.description.body_sha256)
         """The digest of the list of blocks."""
         self._name = header.description.name
@@ -118,7 +118,7 @@ class Transfer(Direct):
         async def attempt() -> None:
             async with self._connections:
                 if await self._direct(block, partial(self.exchange, data=[data]), write=True) is None:
-                    ignored(as_claimed(await answer_to(self._stub.Write(pieces(), timeout=BLOCK_SECONDS))))
+                    ignored(as_unverified(await answer_to(self._stub.Write(pieces(), timeout=BLOCK_SECONDS))))
 
         await self._insist(attempt)
 
@@ -137,7 +137,7 @@ class Transfer(Direct):
     async def read_with(self, index: int, digest: bytes, use: Callable[[Iterator[memoryview]], T]) -> T:
         """Like :meth:`read` for a block of the body, but returns what ``use`` makes of it while it arrives.
 
-        ``use`` is called in a thread, for each attempt, as by :meth:`Layout.verified`."""
+        ``use`` is called in a thread, for each attempt, as by :meth:`BlockLayout.verified`."""
         verified = partial(self.layout.verified, digest, use)
         fetch = partial(self.read_through, use=verified)
         return await self._read(index, digest, fetch, lambda data: verified(segments_of(data)))
@@ -168,7 +168,7 @@ class Transfer(Direct):
 
     async def _locate(self, request: pb.LocateBlockRequest) -> pb.LocateBlockResponse:
         located: pb.LocateBlockResponse = await self._stub.Locate(request, timeout=60)
-        return hint(as_claimed(located))
+        return hint(as_unverified(located))
 
     async def _insist(self, attempt: Callable[[], Awaitable[T]]) -> T:
         async def typed() -> T:
@@ -182,7 +182,7 @@ class Transfer(Direct):
 
         return await insist(typed, self._patience(), self._waits)
 
-    async def _relayed(self, block: pb.BlockName) -> Claimed[bytes] | None:
+    async def _relayed(self, block: pb.BlockName) -> UnverifiedValue[bytes] | None:
         pieces, left = [], self.layout.size(block.index)
         call = self._stub.Read(block, timeout=BLOCK_SECONDS)
         try:
@@ -193,7 +193,7 @@ class Transfer(Direct):
                     return None
         finally:
             call.cancel()
-        return as_claimed(b"".join(pieces))
+        return as_unverified(b"".join(pieces))
 
     async def _direct(self, block: pb.BlockName, exchange: _Exchange[T], *, write: bool = False) -> T | None:
         """The store's answer, or None if the block has to go through the coordinator."""

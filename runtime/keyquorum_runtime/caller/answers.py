@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.protocol import Answer
+from keyquorum_core.release.protocol import CustodianAnswer
 from keyquorum_protos.v1.coordinator_pb2 import AnswerEvent
 from keyquorum_protos.v1.custodian_pb2 import ReleaseAnswer
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
 
-def share_in(message: ReleaseAnswer, custodian: str) -> Answer:
+def share_in(message: ReleaseAnswer, custodian: str) -> CustodianAnswer:
     """The sealed share in a message of ``custodian``, NOT VERIFIED."""
     share = message.share
-    return Answer(custodian, share.key_id, share.epoch, share.window, share.sealed, share.signature)
+    return CustodianAnswer(custodian, share.key_id, share.epoch, share.window, share.sealed, share.signature)
 
 
-def take_event(answers: Answers, claimed: Claimed[AnswerEvent]) -> bool:
+def take_event(answers: Answers, claimed: UnverifiedValue[AnswerEvent]) -> bool:
     """Give ``answers`` the event's leaf, and its shares and refusals. Returns whether it had a share."""
     event = to_verify(claimed)
     shares = [_take(answers, each) for each in (event, *event.more)]
@@ -25,7 +25,7 @@ def take_event(answers: Answers, claimed: Claimed[AnswerEvent]) -> bool:
 
 def _take(answers: Answers, event: AnswerEvent) -> bool:
     if event.leaf:
-        answers.take_leaf(event.leaf, event.leaf_proof)
+        answers.take_entry(event.leaf, event.leaf_proof)
     outcome = event.answer.WhichOneof("outcome")
     if outcome == "share":
         answers.take(share_in(event.answer, event.answer.custodian), event.window_statement)

@@ -19,7 +19,7 @@ from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.blocks.direct import Direct
 from keyquorum_runtime.caller.connection import CoordinatorConnection
-from keyquorum_runtime.rpc.claimed import Claimed, hint
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint
 
 _LANES: Final = 4
 _WRITERS: Final = 6  # with the blocks that are not yet recorded, they fit into what a sender keeps for another attempt
@@ -119,14 +119,14 @@ async def read_blocks(
             await _stop(running)
 
 
-async def _answer(call: Awaitable[Claimed[pb.BlockPlaces]]) -> pb.BlockPlaces:
+async def _answer(call: Awaitable[UnverifiedValue[pb.BlockPlaces]]) -> pb.BlockPlaces:
     try:
         return hint(await call)
     except KeyquorumError:  # also from releases 0.1 and 0.2, which lack these calls
         raise DetourError from None
 
 
-async def _places(call: Awaitable[Claimed[pb.BlockPlaces]]) -> pb.BlockPlaces:
+async def _places(call: Awaitable[UnverifiedValue[pb.BlockPlaces]]) -> pb.BlockPlaces:
     places = await _answer(call)
     # With a free choice of the path, a coordinator could make the caller send requests to other services.
     if not places.blocks or not _FOLDER.fullmatch(places.folder):

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 import grpc.aio
 
-from keyquorum_core.channel import MAX_RECORD, RecordKind, Records
+from keyquorum_core.channel import MAX_RECORD, ChannelRecords, RecordKind
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError, printable
 from keyquorum_protos.v1.channels_pb2 import ChannelData
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 from keyquorum_runtime.waiting import end_tasks
 
 HANDSHAKE_SECONDS: Final = 30.0
@@ -26,7 +26,7 @@ _RESET: Final = struct.pack("ii", 1, 0)
 class Stream:
     """One call of ``Accept`` or ``Connect``. Its methods raise only :class:`KeyquorumError`."""
 
-    def __init__(self, call: Claimed[Any], explain: Callable[[grpc.aio.AioRpcError], KeyquorumError]) -> None:
+    def __init__(self, call: UnverifiedValue[Any], explain: Callable[[grpc.aio.AioRpcError], KeyquorumError]) -> None:
         self._call = to_verify(call)
         self._explain = explain
         self._failure: KeyquorumError | None = None
@@ -74,7 +74,7 @@ class Stream:
 class Channel:
     """The records on a stream whose handshake is done. One task may receive while any number send."""
 
-    def __init__(self, stream: Stream, records: Records) -> None:
+    def __init__(self, stream: Stream, records: ChannelRecords) -> None:
         self.stream = stream
         self._records = records
         self._sending = asyncio.Lock()

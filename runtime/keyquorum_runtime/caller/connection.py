@@ -1,4 +1,4 @@
-"""The base of every connection to the coordinator. Every answer is :class:`Claimed`.
+"""The base of every connection to the coordinator. Every answer is :class:`UnverifiedValue`.
 
 Each role decides only which failures are worth another attempt, and for how long.
 """
@@ -14,7 +14,7 @@ import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1.coordinator_pb2_grpc import ArtifactsStub
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified
 from keyquorum_runtime.rpc.errors import from_rpc_error, sent_status
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.tls.caller_tls import CallerTls
@@ -91,7 +91,7 @@ class CoordinatorConnection(ABC):
 
     async def once(
         self, method: grpc.aio.UnaryUnaryMultiCallable[Request, Response], request: Request, *, timeout: float = 30.0
-    ) -> Claimed[Response]:
+    ) -> UnverifiedValue[Response]:
         """Make a call that is not repeated. Raises a typed error."""
         try:
             response = await method(request, timeout=timeout)
@@ -99,7 +99,7 @@ class CoordinatorConnection(ABC):
             self.decided(error)
             raise self.error(error) from None
         self.reached()
-        return as_claimed(response)
+        return as_unverified(response)
 
     async def unary(
         self,
@@ -108,7 +108,7 @@ class CoordinatorConnection(ABC):
         *,
         timeout: float = 30.0,
         waits: Callable[[KeyquorumError], None] = lambda error: None,
-    ) -> Claimed[Response]:
+    ) -> UnverifiedValue[Response]:
         """Make a call, and repeat it while the connection fails. Raises a typed error.
 
         ``waits`` gets the reason for each repetition.
@@ -122,7 +122,7 @@ class CoordinatorConnection(ABC):
                 waits(self.error(error))
             else:
                 self.reached()
-                return as_claimed(response)
+                return as_unverified(response)
 
     async def stream(
         self,
@@ -130,7 +130,7 @@ class CoordinatorConnection(ABC):
         request: Request,
         *,
         timeout: float | None = None,
-    ) -> AsyncGenerator[Claimed[Response], None]:
+    ) -> AsyncGenerator[UnverifiedValue[Response], None]:
         """Yield the responses of one call, which is not repeated. Raises :class:`grpc.aio.AioRpcError`, so that the
         caller can continue where the stream broke.
 
@@ -140,6 +140,6 @@ class CoordinatorConnection(ABC):
         try:
             async for response in call:
                 self.reached()
-                yield as_claimed(response)
+                yield as_unverified(response)
         finally:
             call.cancel()

@@ -29,7 +29,7 @@ from keyquorum_runtime.blocks.direct import DETOUR_SECONDS
 from keyquorum_runtime.caller.blocks import DetourError, read_blocks, write_blocks
 from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.ahead import ahead
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, to_verify
 from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
 
@@ -58,7 +58,7 @@ class _SourceError(Exception):
     """Wraps an error on this machine. Another attempt would not help."""
 
 
-class Transfer:
+class ArtifactTransfer:
     """One upload or download, with all its attempts. An attempt ends after ``stall_seconds`` without a message."""
 
     def __init__(
@@ -137,7 +137,7 @@ class Transfer:
             await call.write(pb.UploadChunk(finish=pb.UploadFinish(size=source.size, sha256=source.sha256)))
             await call.done_writing()
 
-        return hint(as_claimed(await answer_to(call, lambda: write(offset))))
+        return hint(as_unverified(await answer_to(call, lambda: write(offset))))
 
     async def download(self, size: int, sha256: bytes, signer: str, write: Callable[[bytes], Awaitable[None]]) -> None:
         """Pass exactly ``size`` bytes to ``write``. They are verified only when this returns.
@@ -258,7 +258,7 @@ def _block(source: Pieces, kind: str, offset: int) -> list[bytes | memoryview]:
     return pieces
 
 
-async def _next(chunks: AsyncIterator[Claimed[pb.DownloadChunk]]) -> bytes:
+async def _next(chunks: AsyncIterator[UnverifiedValue[pb.DownloadChunk]]) -> bytes:
     """The next data. Empty at the end."""
     async for chunk in chunks:
         if data := to_verify(chunk).data:  # each access copies it

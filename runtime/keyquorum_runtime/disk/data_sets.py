@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from keyquorum_core.datasets.body import BODY_BINDING, CommittedBody
-from keyquorum_core.datasets.listing import Entry, read_listing
-from keyquorum_core.encoding.streams import Source, write_all
+from keyquorum_core.datasets.listing import ListedFile, read_listing
+from keyquorum_core.encoding.streams import ByteSource, write_all
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, decrypt_stream
 
@@ -50,7 +50,7 @@ def write_folder(plain: PlainPieces, target: Path) -> None:
 def decrypt_body(
     key: bytes,
     layout: str,
-    body: Source,
+    body: ByteSource,
     target: Path,
     progress: Callable[[int], None] | None = None,
     *,
@@ -83,10 +83,10 @@ def _create(path: Path, mode: int) -> FileIO:
     return FileIO(path, "x", opener=lambda name, flags: os.open(name, flags, mode))
 
 
-def _listing(reader: Source, room: int | None) -> list[Entry]:
+def _listing(reader: ByteSource, room: int | None) -> list[ListedFile]:
     """The entries. In a body, each takes a few bytes. In memory and in a file system, each takes up to a page, and so
     does each of its folders. So a small body could otherwise exhaust a worker."""
-    entries: list[Entry] = []
+    entries: list[ListedFile] = []
     before: list[str] = []
     needed = 0
     for entry in read_listing(reader):
@@ -105,7 +105,7 @@ def _listing(reader: Source, room: int | None) -> list[Entry]:
     return entries
 
 
-def _unpack(reader: DecryptingReader | PlainPieces, target: Path, entries: list[Entry]) -> None:
+def _unpack(reader: DecryptingReader | PlainPieces, target: Path, entries: list[ListedFile]) -> None:
     target.mkdir(mode=0o700)
     ready = memoryview(b"")
     for entry in entries:

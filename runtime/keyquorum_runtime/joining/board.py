@@ -15,7 +15,7 @@ import grpc.aio
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.joining.documents import MAX_DOCUMENT
-from keyquorum_core.joining.link import Link, pin_of
+from keyquorum_core.joining.link import BoardLink, pin_of
 from keyquorum_protos.v1 import board_pb2 as pb
 from keyquorum_protos.v1.board_pb2_grpc import BoardStub
 from keyquorum_runtime.rpc.errors import KEEP_TLS, from_rpc_error
@@ -36,7 +36,7 @@ def by_digest(items: Iterable[bytes]) -> dict[bytes, bytes]:
 class BoardClient:
     """Calls the board of ``link``. No connection stays open between calls."""
 
-    def __init__(self, link: Link, ticket: bytes = b"", seconds: float = 30) -> None:
+    def __init__(self, link: BoardLink, ticket: bytes = b"", seconds: float = 30) -> None:
         self.link = link
         self._caller = pb.BoardPass(cluster=link.cluster, invitation=link.invitation, ticket=ticket)
         self._seconds = seconds

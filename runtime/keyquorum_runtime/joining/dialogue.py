@@ -13,8 +13,8 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.sponsor import sponsor_words
-from keyquorum_core.joining.words import parse_words
+from keyquorum_core.joining.sponsor import sponsor_phrase
+from keyquorum_core.joining.words import parse_phrase
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.terminal.wrapping import echo
@@ -30,7 +30,7 @@ def say(text: str) -> None:
     echo(printable(text), err=True)
 
 
-def show_words(request: JoinRequest) -> None:
+def show_phrase(request: JoinRequest) -> None:
     say(
         f"The fingerprint phrase of {request} in cluster {request.cluster}. Read it out on the telephone:\n\n "
         f" {request.words}\n"
@@ -44,12 +44,12 @@ def introduce(member: Member, words: str, installed: bytes = b"") -> None:
     ``installed`` is the roster that the member uses already.
     """
     member.look()
-    show_words(member.request)
+    show_phrase(member.request)
     while words or member.memory.sponsor is None:
-        typed = words or ask_for_words(_OF_OPERATOR, "one of the cluster's operators")
+        typed = words or ask_for_phrase(_OF_OPERATOR, "one of the cluster's operators")
         try:
             shown = member.memory.peek(member.look())
-            sponsor = shown.find_sponsor(parse_words(typed, "the operator"), member.memory.asked_at)
+            sponsor = shown.find_sponsor(parse_phrase(typed, "the operator"), member.memory.asked_at)
         except KeyquorumError as error:
             if words or not sys.stdin.isatty():
                 raise
@@ -63,12 +63,12 @@ def introduce(member: Member, words: str, installed: bytes = b"") -> None:
             return
 
 
-def warn_of_words(memory: JoiningStore, words: str) -> None:
+def warn_of_phrase(memory: JoiningStore, words: str) -> None:
     """Says that a server that has joined takes no other words. An error would stop a server that works."""
     sponsor = memory.sponsor
     with suppress(KeyquorumError):
-        words = parse_words(words, "the operator")
-    if words and sponsor and words != sponsor_words(sponsor, memory.get("roster").decode()):
+        words = parse_phrase(words, "the operator")
+    if words and sponsor and words != sponsor_phrase(sponsor, memory.get("roster").decode()):
         say("WARNING: --words is NOT used after joining. Compare the digest of roster.json with an operator.")
 
 
@@ -87,7 +87,7 @@ def warn_of_listeners(file: Path, config: object, **given: str) -> None:
             warn_of_listener(option, wanted, getattr(config, name), f'Set `{name} = "{wanted}"` in {file}')
 
 
-def ask_for_words(prompt: str, whose: str) -> str:
+def ask_for_phrase(prompt: str, whose: str) -> str:
     """The words that the user types. Raises ``APPROVAL`` if there is no input."""
     say(prompt)
     typed = sys.stdin.readline()

@@ -12,7 +12,7 @@ from pathlib import Path
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import Document
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import DRILL_OWNER, JoinRequest
 from keyquorum_runtime.joining.board import BoardClient
@@ -20,10 +20,10 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.listeners.ports import parse_address
 
 
-def open_link(text: str, folder: Path, role: str, name: str) -> Link:
+def open_link(text: str, folder: Path, role: str, name: str) -> BoardLink:
     """Checks a link before any key is made. A folder that has begun to join takes only new links to the same board."""
     check(PRINCIPAL, name, f"{role} name")
-    link, memory = Link.parse(text), JoiningStore(folder)
+    link, memory = BoardLink.parse(text), JoiningStore(folder)
     if not memory.begun:
         if (role, name) == ("owner", DRILL_OWNER):
             message = f"the coordinator's drills use the owner name {name}"
@@ -32,7 +32,7 @@ def open_link(text: str, folder: Path, role: str, name: str) -> Link:
         return link
     check_same(folder, f"{memory.request} of {memory.request.cluster}", f"{role} {name} of {link.cluster}")
     # A false link with the same cluster name could lead the member to an attacker's board.
-    if Link.parse(memory.get("link").decode()).pin != link.pin:
+    if BoardLink.parse(memory.get("link").decode()).pin != link.pin:
         raise RefusedError(
             Reason.ROOT_NOT_PINNED,
             f"the link is for another cluster than the one that {folder} has joined, although the name is the same",
@@ -78,7 +78,7 @@ def listen_for(address: str) -> str:
 
 
 def make_request(
-    folder: Path, link: Link, role: str, name: str, parts: Mapping[str, bytes], *, is_successor: bool = False
+    folder: Path, link: BoardLink, role: str, name: str, parts: Mapping[str, bytes], *, is_successor: bool = False
 ) -> None:
     """Stores the folder's request, unless it has one. So the words are the same after every interruption.
 
@@ -99,13 +99,13 @@ class Member:
         self._seconds = seconds
         self.memory = JoiningStore(folder)
         self.request = self.memory.request
-        self.board = BoardClient(Link.parse(self.memory.get("link").decode()), self.memory.get("ticket"), seconds)
+        self.board = BoardClient(BoardLink.parse(self.memory.get("link").decode()), self.memory.get("ticket"), seconds)
         self.shown: frozenset[bytes] = frozenset()
         """The items on the board at the last look, NOT VERIFIED."""
 
     def look(self) -> frozenset[bytes]:
         """Reads the board, and posts this member's request if it is missing. Returns :attr:`shown`."""
-        link = Link.parse(self.memory.get("link").decode())
+        link = BoardLink.parse(self.memory.get("link").decode())
         if link != self.board.link:  # `join` has got a new link, while this process was running
             self.board = BoardClient(link, self.memory.get("ticket"), self._seconds)
         self.shown = self.board.read(self.shown or self.memory.items())

@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, RefusedError, StateError
 from keyquorum_core.joining.documents import Document
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.roster import Roster
@@ -33,12 +33,12 @@ def find_successor(text: str, folder: Path, ticket: bytes = b"") -> Successor | 
     """The new coordinator of the link ``text``, if the member in ``folder`` has yet to move to it.
 
     Only a pool's replica gives its ``ticket``, because the link in the pool's secret has no invitation. Raises the
-    errors of :meth:`Link.parse` and :class:`BoardClient`."""
-    link = Link.parse(text)
+    errors of :meth:`BoardLink.parse` and :class:`BoardClient`."""
+    link = BoardLink.parse(text)
     memory = JoiningStore(folder)
     if not memory.get("joined") or link.cluster != memory.request.cluster:
         return None
-    if Link.parse(memory.get("link").decode()).pin == link.pin and not memory.get(_UNFINISHED):
+    if BoardLink.parse(memory.get("link").decode()).pin == link.pin and not memory.get(_UNFINISHED):
         return None
     board = BoardClient(link, ticket)
     requests = memory.peek(board.read()).requests.values()

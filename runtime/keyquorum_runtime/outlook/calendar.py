@@ -121,7 +121,7 @@ def of_roster(roster: Roster) -> Iterator[CalendarEntry]:
     return map(of_expiry, roster_expiries(roster))
 
 
-def of_undecided(ends: Mapping[str, int]) -> Iterator[CalendarEntry]:
+def of_pending(ends: Mapping[str, int]) -> Iterator[CalendarEntry]:
     """When the first of these custodians stops, because too few others vouch for the ledger."""
     if ends:
         then, remedy = "custodians release nothing", "Bring the missing custodians or witnesses back, or replace them."

@@ -192,7 +192,7 @@ def quota_findings(uses: Sequence[pb.QuotaUse]) -> Iterator[Finding]:
         )
 
 
-def prospect_findings(prospects: Sequence[Prospect], now: int) -> Iterator[Finding]:
+def readiness_findings(prospects: Sequence[Prospect], now: int) -> Iterator[Finding]:
     """What does not work, what survives fewer losses than its key, and what stops soon. Equal causes are joined."""
     yield from _stopped([prospect for prospect in prospects if not _is_used_up(prospect, now)])
     of_key = {key.key_id: key.losses for key in prospects if key.kind == "key"}

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from google.protobuf.message import DecodeError
 
 from keyquorum_core.causes import by_custodian
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
@@ -114,7 +114,7 @@ class Prospect:
 _MEMBERS: Final = tuple(each.name for each in fields(Prospect))
 
 
-def own_ends(prospects: Iterable[Prospect]) -> Iterator[CalendarEntry]:
+def own_expiries(prospects: Iterable[Prospect]) -> Iterator[CalendarEntry]:
     """The own ends of the grants and services that no one has ended."""
     for each in prospects:
         if each.state == "ended":
@@ -131,7 +131,7 @@ def own_ends(prospects: Iterable[Prospect]) -> Iterator[CalendarEntry]:
             )
 
 
-class Verdict(NamedTuple):
+class CustodianVerdict(NamedTuple):
     """One custodian's word about one subject. ``refusal`` is empty if it would release."""
 
     refusal: str
@@ -141,42 +141,46 @@ class Verdict(NamedTuple):
     end: str = ""
 
     @staticmethod
-    def of_absent(why: str) -> Verdict:
+    def of_absent(why: str) -> CustodianVerdict:
         """From the reason why a custodian gives no verdicts."""
         # This custodian runs, but its policy or roster is revoked.
         if why.startswith(f"{Reason.REVOKED}:"):
-            return Verdict(why, "Operators replace the revoked document; see docs/guides/operator/revoke.md.")
-        return Verdict(why, _BRING_BACK)
+            return CustodianVerdict(why, "Operators replace the revoked document; see docs/guides/operator/revoke.md.")
+        return CustodianVerdict(why, _BRING_BACK)
 
     @staticmethod
-    def of_coordinator(refusal: str, ends: Iterable[CalendarEntry]) -> Verdict:
+    def of_coordinator(refusal: str, ends: Iterable[CalendarEntry]) -> CustodianVerdict:
         """From the reason why the coordinator's policy admits nothing, and from the coordinator's own ends."""
         if refusal:
-            return Verdict(f"the coordinator admits nothing: {refusal[:300]}", "See `keyquorum cluster calendar`.")
+            return CustodianVerdict(
+                f"the coordinator admits nothing: {refusal[:300]}", "See `keyquorum cluster calendar`."
+            )
         until, end = min(
             ((each.at, f"{each.what} expires") for each in ends if each.kind == "document"), default=(0, "")
         )
-        return Verdict("", until=until, end=end and f"{end} (unverified)")
+        return CustodianVerdict("", until=until, end=end and f"{end} (unverified)")
 
 
-_PENDING: Final = Verdict("it has not judged it yet", "Run `keyquorum status` again in a minute.")
-_UNREAD: Final = Verdict("it was shown no valid documents for it", "Tell the coordinator's admin.")
-_UNNAMED: Final = Verdict("POLICY: its policy does not name it", "Give all custodians the same classifications.")
+_PENDING: Final = CustodianVerdict("it has not judged it yet", "Run `keyquorum status` again in a minute.")
+_UNREAD: Final = CustodianVerdict("it was shown no valid documents for it", "Tell the coordinator's admin.")
+_UNNAMED: Final = CustodianVerdict(
+    "POLICY: its policy does not name it", "Give all custodians the same classifications."
+)
 _CHANGE_POLICY: Final = "Operators change the classifications with `keyquorum cluster apply`."
-_NO_CLASSIFICATION: Final = Verdict("POLICY: its policy permits no classification", _CHANGE_POLICY)
-_UNSTATED: Final = Verdict("no quorum of the present custodians states what it needs", _BRING_BACK)
-_NO_OBSTACLE: Final = Verdict("")
+_NO_CLASSIFICATION: Final = CustodianVerdict("POLICY: its policy permits no classification", _CHANGE_POLICY)
+_UNSTATED: Final = CustodianVerdict("no quorum of the present custodians states what it needs", _BRING_BACK)
+_NO_OBSTACLE: Final = CustodianVerdict("")
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class ReleaseDryRun:
     """One custodian's answer: by subject, the encoded needs and the verdict."""
 
-    said: Mapping[bytes, tuple[bytes, Verdict]]
+    said: Mapping[bytes, tuple[bytes, CustodianVerdict]]
     pending: int
 
     @staticmethod
-    def parse(data: bytes) -> Outlook:
+    def parse(data: bytes) -> ReleaseDryRun:
         """Raises :class:`MalformedError`."""
         try:
             message = pb.Outlook.FromString(data)
@@ -184,14 +188,14 @@ class Outlook:
                 raise MalformedError(Reason.TOO_LARGE, "the dry run's answer is too long")
             needs, verdicts = list(message.needs), [_verdict(each) for each in message.verdicts]
             rows = zip(message.subjects, message.needs_of, message.verdict_of, strict=True)
-            return Outlook({subject: (needs[n], verdicts[v]) for subject, n, v in rows}, message.pending)
+            return ReleaseDryRun({subject: (needs[n], verdicts[v]) for subject, n, v in rows}, message.pending)
         except (DecodeError, IndexError, ValueError):
             raise MalformedError(Reason.MALFORMED, "the dry run's answer cannot be read") from None
 
 
-def _verdict(said: pb.Verdict) -> Verdict:
+def _verdict(said: pb.Verdict) -> CustodianVerdict:
     refusal = f"{said.reason[:40]}: {said.message[:300]}" if said.reason else ""
-    return Verdict(refusal, said.next_step[:300], said.intended, min(said.until, LAST_SECOND), said.end[:200])
+    return CustodianVerdict(refusal, said.next_step[:300], said.intended, min(said.until, LAST_SECOND), said.end[:200])
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +211,7 @@ class ServedEpoch:
 
 
 @dataclass(frozen=True, slots=True)
-class Circumstances:
+class ReadinessContext:
     """What the verdicts do not say.
 
     ``absent`` has the custodians that do not serve, each with the reason. ``witnesses`` are the independent ones that
@@ -219,18 +223,22 @@ class Circumstances:
     epochs: Mapping[tuple[str, int], ServedEpoch]
     absent: Mapping[str, str]
     witnesses: Collection[str] = ()
-    admission: Verdict = field(default=Verdict(""))
+    admission: CustodianVerdict = field(default=CustodianVerdict(""))
     refusals: Mapping[str, str] = field(default_factory=dict)
     storage: StorageFaults = field(default_factory=StorageFaults)
     previous_rules: Collection[Quorum] = ()
 
-    def admits(self, name: str, named: Collection[str]) -> Verdict:
+    def admits(self, name: str, named: Collection[str]) -> CustodianVerdict:
         """The coordinator's verdict on this classification. ``*`` stands for those that are not ``named``."""
         others = (why for each, why in self.refusals.items() if each not in named)
         if self.admission.refusal or not self.refusals or (name == ANY and not all(others)):
             return _NO_OBSTACLE
         why = self.refusals.get(name, self.refusals.get(ANY, "POLICY: its policy does not name it"))
-        return Verdict(f"the coordinator admits no such job: {why[:300]}", _CHANGE_POLICY) if why else _NO_OBSTACLE
+        return (
+            CustodianVerdict(f"the coordinator admits no such job: {why[:300]}", _CHANGE_POLICY)
+            if why
+            else _NO_OBSTACLE
+        )
 
 
 class _Result(NamedTuple):
@@ -248,17 +256,17 @@ class _Result(NamedTuple):
     unconfirmed_by: tuple[str, ...] = ()
 
 
-class Outlooks:
+class DryRuns:
     """The outlooks that these statements name. ``claimed`` are the stored subjects that the coordinator lists."""
 
     def __init__(
-        self, roster: Roster, statements: Statements, attachments: Mapping[str, bytes], claimed: Iterable[bytes]
+        self, roster: Roster, statements: LedgerStatements, attachments: Mapping[str, bytes], claimed: Iterable[bytes]
     ) -> None:
         self._roster, self._quorum, self._statements = roster, roster.quorum_of(), statements
         self._claimed = [each for each, _ in zip(claimed, range(MAX_SUBJECTS), strict=False)]
         self._problems = dict(statements.problems)
-        self._outlooks: dict[str, Outlook] = {}
-        parse = cache(Outlook.parse)
+        self._outlooks: dict[str, ReleaseDryRun] = {}
+        parse = cache(ReleaseDryRun.parse)
         for name, statement in statements.current.items():
             data = attachments.get(statement.outlook, b"")
             try:
@@ -288,7 +296,7 @@ class Outlooks:
                     ids.add(pb.Subject.FromString(encoded).id)
         return ids
 
-    def undecided_ends(self, witnesses: Collection[str]) -> dict[str, int]:
+    def pending_expiries(self, witnesses: Collection[str]) -> dict[str, int]:
         """When each custodian stops, because those who answer cannot decide. Empty if they can."""
         if self._decides([*self._statements.valid, *witnesses]):
             return {}
@@ -298,15 +306,15 @@ class Outlooks:
         trust = self._roster.log_trust()
         return trust is not None and trust.decides(voters)
 
-    def prospects(self, given: Circumstances) -> tuple[Prospect, ...]:
+    def prospects(self, given: ReadinessContext) -> tuple[Prospect, ...]:
         """The prospects of all keys for new jobs, and of all classifications and stored subjects."""
-        undecided, ids = self.undecided_ends(given.witnesses), self._quorum.ids
+        undecided, ids = self.pending_expiries(given.witnesses), self._quorum.ids
         active = {key_id: epoch for (key_id, epoch), each in sorted(given.epochs.items()) if each.active}
-        combine = cache(_Combination(self._quorum, given, undecided, self._decided_losses(given)).of)
+        combine = cache(_Combination(self._quorum, given, undecided, self._committed_losses(given)).of)
         outlooks = [None if name in given.absent else self._outlooks.get(name) for name in ids]
         saying = [{} if each is None else each.said for each in outlooks]
         silent = [
-            (None, Verdict.of_absent(given.absent.get(name) or self._problems.get(name, "no statement")))
+            (None, CustodianVerdict.of_absent(given.absent.get(name) or self._problems.get(name, "no statement")))
             if each is None
             else (None, _PENDING if each.pending else _UNREAD)
             for name, each in zip(ids, outlooks, strict=True)
@@ -356,7 +364,7 @@ class Outlooks:
             found.append(Prospect(*members))
         return tuple(sorted(found, key=lambda each: (KINDS.index(each.kind), each.owner, each.name, each.id)))
 
-    def _subjects(self, given: Circumstances, active: Mapping[str, int]) -> Iterator[tuple[bytes, pb.Subject]]:
+    def _subjects(self, given: ReadinessContext, active: Mapping[str, int]) -> Iterator[tuple[bytes, pb.Subject]]:
         for key_id, epoch in active.items():
             if not given.epochs[key_id, epoch].canary:
                 yield ANY_KEY, pb.Subject(kind="key", id=key_id, name=key_id, key_id=key_id, epoch=epoch)
@@ -375,7 +383,9 @@ class Outlooks:
     def _is_stated(self, subject: bytes) -> bool:
         return self._quorum.is_qualified([name for name, each in self._outlooks.items() if subject in each.said])
 
-    def _agreed(self, said: tuple[tuple[bytes | None, Verdict], ...]) -> tuple[_Needs, tuple[Verdict, ...]]:
+    def _agreed(
+        self, said: tuple[tuple[bytes | None, CustodianVerdict], ...]
+    ) -> tuple[_Needs, tuple[CustodianVerdict, ...]]:
         """The needs that most custodians state. One that states others has judged other documents."""
         counted = Counter(needs for needs, _ in said if needs is not None)
         if len(counted) > 1:  # liars can be the most, but no quorum
@@ -387,7 +397,7 @@ class Outlooks:
         found = _Needs.parse(most)._replace(stated=self._quorum.is_qualified(stating))
         return found, tuple(verdict if needs in (most, None) else _UNREAD for needs, verdict in said)
 
-    def _decided_losses(self, given: Circumstances) -> Callable[[bool, int], int]:
+    def _committed_losses(self, given: ReadinessContext) -> Callable[[bool, int], int]:
         """How many custodians, or jurisdictions, can be lost before the rest cannot decide. At most ``most``."""
         voters = set(self._statements.valid)
         places = {each.jurisdiction for each in self._quorum.committee}
@@ -417,7 +427,7 @@ def _classifications(saying: Iterable[Iterable[bytes]]) -> dict[str, bytes]:
     return found
 
 
-def _both(first: Sequence[Verdict], second: Sequence[Verdict]) -> tuple[Verdict, ...]:
+def _both(first: Sequence[CustodianVerdict], second: Sequence[CustodianVerdict]) -> tuple[CustodianVerdict, ...]:
     """For each custodian: its first refusal, or else the verdict that ends first."""
     return tuple(
         one if one.refusal else two if two.refusal else min(one, two, key=lambda each: each.until or LAST_SECOND)
@@ -467,14 +477,14 @@ class _Combination:
     def __init__(
         self,
         quorum: Quorum,
-        given: Circumstances,
+        given: ReadinessContext,
         undecided: Mapping[str, int],
         decided_losses: Callable[[bool, int], int],
     ) -> None:
         self._quorum = quorum
         self._given = given
         self._undecided = undecided
-        self._decided_losses = decided_losses
+        self._committed_losses = decided_losses
         self._survival = cache(survival)
         self._judged = cache(self._judge)  # thousands of keys differ only in their names
 
@@ -486,8 +496,8 @@ class _Combination:
         asked: int,
         newest: int | None,
         counts_runs: bool,
-        admitted: Verdict,
-        verdicts: tuple[Verdict, ...],
+        admitted: CustodianVerdict,
+        verdicts: tuple[CustodianVerdict, ...],
     ) -> _Result:
         """``asked`` is the epoch that a request names. ``newest`` is the active epoch, or 0, if the subject needs new
         jobs. ``admitted`` is the coordinator's verdict on its classification. ``verdicts`` are in the rule's order."""
@@ -502,8 +512,8 @@ class _Combination:
         held: tuple[_Held, ...],
         asked: int,
         counts_runs: bool,
-        obstacle: Verdict,
-        verdicts: tuple[Verdict, ...],
+        obstacle: CustodianVerdict,
+        verdicts: tuple[CustodianVerdict, ...],
     ) -> _Result:
         said = dict(zip(self._quorum.ids, verdicts, strict=True))
         for epoch, rule, lacking in held:
@@ -511,9 +521,9 @@ class _Combination:
                 # Only the custodians of the epoch that the request names are asked, and can open its other epochs.
                 is_left_out = not each.refusal or (each.refusal.startswith(_LACKS_EPOCH) and not each.intended)
                 if name not in rule.ids and epoch == asked and is_left_out:
-                    said[name] = Verdict(f"it is not in epoch {epoch}", _AGAIN.get(kind, ""))
+                    said[name] = CustodianVerdict(f"it is not in epoch {epoch}", _AGAIN.get(kind, ""))
                 elif name in rule.ids and not each.refusal and (why := dict(lacking).get(name)):
-                    said[name] = Verdict(why)
+                    said[name] = CustodianVerdict(why)
         rules = [rule for _, rule, _ in held] or [self._quorum]
         serving = tuple(name for name, each in said.items() if not each.refusal)
         refusals = {name: each.refusal for name, each in said.items() if each.refusal}
@@ -534,11 +544,11 @@ class _Combination:
         survivals = [self._survival(each, serving) for each in rules]
         losses, places = min(x.losses for x in survivals), min(x.jurisdiction_losses for x in survivals)
         if counts_runs:
-            losses, places = self._decided_losses(False, losses), self._decided_losses(True, places)
+            losses, places = self._committed_losses(False, losses), self._committed_losses(True, places)
         stop = self._stop(kind, {name: said[name] for name in serving}, rules)
         return _Result(state, losses, places, serving, refusals, cause, next_step, *stop)
 
-    def _state(self, said: Mapping[str, Verdict], rules: Sequence[Quorum]) -> str:
+    def _state(self, said: Mapping[str, CustodianVerdict], rules: Sequence[Quorum]) -> str:
         if _meets(rules, [name for name, each in said.items() if not each.refusal]):
             return "works"
         # A liar must not make a failure look intended.
@@ -547,22 +557,26 @@ class _Combination:
         hopeful = [name for name, each in said.items() if not each.refusal or each == _PENDING]
         return "unknown" if _meets(rules, hopeful) else "fails"
 
-    def _obstacle(self, kind: str, key_id: str, newest: int | None, *, counts_runs: bool, unheld: bool) -> Verdict:
+    def _obstacle(
+        self, kind: str, key_id: str, newest: int | None, *, counts_runs: bool, unheld: bool
+    ) -> CustodianVerdict:
         """What stops a subject that a quorum would release."""
         rotate = f"An operator runs `keyquorum key rotate {key_id} --fresh`."
         if unheld:
-            return Verdict(f"no quorum is known to hold its epoch of key {key_id}")
+            return CustodianVerdict(f"no quorum is known to hold its epoch of key {key_id}")
         if newest == 0:
-            return Verdict(f"key {key_id} has no active epoch", rotate)
+            return CustodianVerdict(f"key {key_id} has no active epoch", rotate)
         if newest and self._given.epochs[key_id, newest].quorum not in (self._quorum, *self._given.previous_rules):
-            return Verdict(f"key {key_id} takes no new jobs, because the custodians or their rule have changed", rotate)
+            return CustodianVerdict(
+                f"key {key_id} takes no new jobs, because the custodians or their rule have changed", rotate
+            )
         if newest and not self._given.epochs[key_id, newest].stated:
-            return Verdict(f"no quorum states that epoch {newest} of key {key_id} is active", _BRING_BACK)
+            return CustodianVerdict(f"no quorum states that epoch {newest} of key {key_id} is active", _BRING_BACK)
         if counts_runs and self._undecided:
-            return Verdict(f"a new run cannot be counted: {_UNDECIDED}", _BRING_BACK)
-        return Verdict("") if kind == "service" else self._given.admission
+            return CustodianVerdict(f"a new run cannot be counted: {_UNDECIDED}", _BRING_BACK)
+        return CustodianVerdict("") if kind == "service" else self._given.admission
 
-    def _stop(self, kind: str, serving: Mapping[str, Verdict], rules: Sequence[Quorum]) -> tuple[int, str]:
+    def _stop(self, kind: str, serving: Mapping[str, CustodianVerdict], rules: Sequence[Quorum]) -> tuple[int, str]:
         """The first time at which those who still serve are no quorum."""
         ends = {name: (each.until or LAST_SECOND, each.end) for name, each in serving.items()}
         for name in ends.keys() & self._undecided.keys():

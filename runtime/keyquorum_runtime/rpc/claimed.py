@@ -18,45 +18,45 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 @final
-class Claimed(Generic[T_co]):
+class UnverifiedValue(Generic[T_co]):
     """A value that the coordinator chose. No object has this class."""
 
-    def __await__(self) -> Generator[None, None, Claimed[T_co]]:
+    def __await__(self) -> Generator[None, None, UnverifiedValue[T_co]]:
         """Makes mypy refuse a statement that drops the value (``unused-awaitable``)."""
         raise NotImplementedError
 
     def __init__(self, never: NoReturn) -> None: ...
 
 
-def as_claimed(value: T) -> Claimed[T]:
+def as_unverified(value: T) -> UnverifiedValue[T]:
     """Mark an answer of the coordinator."""
-    return cast("Claimed[T]", value)
+    return cast("UnverifiedValue[T]", value)
 
 
-def part(claimed: Claimed[T], pick: Callable[[T], U]) -> Claimed[U]:
+def part(claimed: UnverifiedValue[T], pick: Callable[[T], U]) -> UnverifiedValue[U]:
     """A member of a claim, which is a claim too."""
-    return as_claimed(pick(cast("T", claimed)))
+    return as_unverified(pick(cast("T", claimed)))
 
 
-def parts(claimed: Claimed[T], pick: Callable[[T], Iterable[U]]) -> list[Claimed[U]]:
+def parts(claimed: UnverifiedValue[T], pick: Callable[[T], Iterable[U]]) -> list[UnverifiedValue[U]]:
     """The elements of a list in a claim."""
-    return [as_claimed(each) for each in pick(cast("T", claimed))]
+    return [as_unverified(each) for each in pick(cast("T", claimed))]
 
 
-def to_verify(claimed: Claimed[T]) -> T:
+def to_verify(claimed: UnverifiedValue[T]) -> T:
     """The value, for a function that checks its signatures or its digest before anything depends on it."""
     return cast("T", claimed)
 
 
-def shown(claimed: Claimed[T]) -> T:
+def shown(claimed: UnverifiedValue[T]) -> T:
     """The value, for people to read as the coordinator's word: lists, states and progress."""
     return cast("T", claimed)
 
 
-def hint(claimed: Claimed[T]) -> T:
+def hint(claimed: UnverifiedValue[T]) -> T:
     """The value, to choose the next request: a page, an offset, whether to wait. A lie can only stop the work."""
     return cast("T", claimed)
 
 
-def ignored(claimed: Claimed[T]) -> None:
+def ignored(claimed: UnverifiedValue[T]) -> None:
     """Drop an answer. Either custodians confirm the call later, or it changes only what the coordinator stores."""

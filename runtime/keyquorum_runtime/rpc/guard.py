@@ -39,7 +39,7 @@ _AFTER_SLOW_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class Peer:
+class AuthenticatedPeer:
     """The authenticated caller, as named in the SPIFFE URI of its certificate."""
 
     cluster: str
@@ -54,10 +54,10 @@ class Peer:
     team: PublicIdentity | None = field(default=None, repr=False)
 
 
-_acting: ContextVar[tuple[object, Peer] | None] = ContextVar("acting", default=None)
+_acting: ContextVar[tuple[object, AuthenticatedPeer] | None] = ContextVar("acting", default=None)
 
 
-def peer_of(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
+def peer_of(context: grpc.aio.ServicerContext[Any, Any]) -> AuthenticatedPeer:
     """The caller as the guard has admitted it, or else as its certificate names it.
 
     Raises :class:`RefusedError` (``ROLE``) unless the certificate has exactly one valid SPIFFE URI.
@@ -67,7 +67,7 @@ def peer_of(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
     return _certified(context)
 
 
-def _certified(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
+def _certified(context: grpc.aio.ServicerContext[Any, Any]) -> AuthenticatedPeer:
     auth = cast(Mapping[str, list[bytes]], context.auth_context())
     names = [san.decode("utf-8", "replace") for san in auth.get("x509_subject_alternative_name", [])]
     uris = [name for name in names if name.startswith("spiffe://")]
@@ -80,14 +80,14 @@ def _certified(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
         raise RefusedError(
             Reason.ROLE, "the caller's SPIFFE URI is malformed", expected="spiffe://<cluster>/<role>/<name>"
         )
-    return Peer(parts[0], parts[1], parts[2], b"".join(auth.get("x509_pem_cert", [])))
+    return AuthenticatedPeer(parts[0], parts[1], parts[2], b"".join(auth.get("x509_pem_cert", [])))
 
 
 def _acts_for(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     return next((str(value) for key, value in context.invocation_metadata() or () if key == ACTS_FOR_KEY), "")
 
 
-def _rights(peer: Peer) -> object:
+def _rights(peer: AuthenticatedPeer) -> object:
     """What services check when a call begins. A renewal of the delegation does not change it."""
     if (given := peer.delegation) is None:
         return None
@@ -98,7 +98,7 @@ def _call_again(why: str) -> UnavailableError:
     return UnavailableError(Reason.UNAVAILABLE, why, next_step="Try again.", details={RETRY_AFTER: "1"})
 
 
-class Guard(grpc.aio.ServerInterceptor):
+class RpcGuard(grpc.aio.ServerInterceptor):
     """The interceptor. ``roles`` has the allowed roles for each method or service.
 
     A key of ``roles`` is ``/package.Service/Method``, or ``/package.Service/`` for all methods of a service.
@@ -116,8 +116,8 @@ class Guard(grpc.aio.ServerInterceptor):
         *,
         observe: Callable[[str, str], None] = lambda method, reason: None,
         report: Callable[[str, str, BaseException], None],
-        admit: Callable[[Peer], None] = lambda peer: None,
-        acting: Callable[..., Awaitable[Peer]] | None = None,
+        admit: Callable[[AuthenticatedPeer], None] = lambda peer: None,
+        acting: Callable[..., Awaitable[AuthenticatedPeer]] | None = None,
         watched: Collection[str] = (),
     ) -> None:
         self._watched = watched

@@ -21,7 +21,7 @@ _PIECE_BYTES: Final = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
-class Response:
+class HttpResponse:
     status: int
     headers: Message
     body: bytes
@@ -37,7 +37,7 @@ def request(
     max_bytes: int,
     authorities: ssl.SSLContext | None = None,
     direct: bool = False,
-) -> Response:
+) -> HttpResponse:
     """The response, whatever its status. ``seconds`` limits connecting, and then the whole exchange.
 
     ``direct`` ignores all proxies. Raises :class:`UnavailableError`: ``TIMEOUT``, ``TOO_LARGE`` or ``UNAVAILABLE``. Its
@@ -60,7 +60,7 @@ def request(
         raise _failed(Reason.TOO_LARGE, f"the answer has more than {max_bytes} bytes")
     if response.length:
         raise _failed(Reason.UNAVAILABLE, "the answer ended early")
-    return Response(response.status, response.headers, data)
+    return HttpResponse(response.status, response.headers, data)
 
 
 def read_body(response: HTTPResponse, most: int) -> bytes:

@@ -6,9 +6,9 @@ from dataclasses import replace
 from typing import Any
 
 from keyquorum_core.changes import handover, owners, transfers, waiting
-from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.decided import CommitDeclaration
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer, undated
-from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.delegate import Delegate
@@ -142,7 +142,7 @@ def small_ciphertexts() -> list[Row]:
 
 
 def decisions() -> list[Row]:
-    said, stranger = (Decided("66" * 32, identity(name).public.fingerprint) for name in ("ch-1", "bob"))
+    said, stranger = (CommitDeclaration("66" * 32, identity(name).public.fingerprint) for name in ("ch-1", "bob"))
     return [
         ("a stranger says that a roster is decided", stranger.sign(identity("bob"), FIRST, NOW), "ROSTER", {}),
         ("one custodian says it for another", said.sign(identity("is-1"), FIRST, NOW), "SIGNATURE", {}),
@@ -153,7 +153,7 @@ def decisions() -> list[Row]:
 def _recovery(what: str, giver: str, heir: str, marks: dict[Topic, str]) -> list[Row]:
     """The operators pass the name lab from one identity to another. ``marks`` are those that not every step sets."""
     lost, new = identity(giver).public, identity(heir).public.fingerprint
-    value = transfers.Transfer("lab", lost, "lab", new, by_operators=True)
+    value = transfers.OwnerTransfer("lab", lost, "lab", new, by_operators=True)
     content = transfer(value, "ann")
     accepted, first, last = acceptance(content, heir, name="lab"), waited(content, "ch-1"), waited(content, "is-1")
     waits = waiting.topic(name_of(content).digest)
@@ -161,7 +161,7 @@ def _recovery(what: str, giver: str, heir: str, marks: dict[Topic, str]) -> list
         name_of(last).topic: "",
         waits: "over",
         transfers.retired(lost.fingerprint): f"lab lab {new} operators",
-        transfers.heirs_name(new): "lab",
+        transfers.new_owners_name(new): "lab",
         transfers.recovered("lab"): "",
     }
     return [
@@ -250,7 +250,7 @@ def main() -> None:
         {
             "name": name,
             "expect": expect,
-            "leaf": b64(leaf_of(content, NOW).to_bytes()),
+            "leaf": b64(ledger_entry_of(content, NOW).to_bytes()),
             "envelope": b64(content),
             "means": {topic.tag: means for topic, means in marks.items()},
         }

@@ -7,8 +7,8 @@ from typing import Any
 
 from keyquorum_core.changes import owners
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, approved
-from keyquorum_core.changes.rules import NO_HISTORY, leaf_of, name_of, next_history
-from keyquorum_core.changes.statement import Statement, TopicState
+from keyquorum_core.changes.rules import NO_HISTORY, ledger_entry_of, name_of, next_history
+from keyquorum_core.changes.statement import LedgerStatement, TopicState
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.encoding.transcript import H
@@ -162,13 +162,13 @@ def main() -> None:
     vectors: list[Vector] = []
     history = NO_HISTORY
     for name, content, expect, sets in ledger():
-        leaf = leaf_of(content, NOW).to_bytes()
+        leaf = ledger_entry_of(content, NOW).to_bytes()
         history, means = next_history(history, leaf), {topic.tag: value for topic, value in sets.items()}
         members = {"leaf": b64(leaf), "envelope": b64(content), "history": history, "means": means}
         vectors.append({"name": name, "expect": expect, **members})
     tag, nonce, signer = Topic("data-set", "alice/cohort", ALICE).tag, "00" * 16, FIRST.custodians[0].id
-    stated = Statement(
-        cluster_id=FIRST.digest, nonce=nonce, roster=FIRST.digest, ledger_roster=FIRST.digest, size=4, decided_size=3,
+    stated = LedgerStatement(
+        cluster_id=FIRST.digest, nonce=nonce, roster=FIRST.digest, ledger_roster=FIRST.digest, size=4, committed_size=3,
         history=NO_HISTORY, knows="", knows_decided=True, topics=(TopicState(tag, "cd" * 32, DATA),),
         time=NOW, decided_at=NOW, max_decision_age=86400, ledger_time=NOW, decided_time=NOW,
     )  # fmt: skip

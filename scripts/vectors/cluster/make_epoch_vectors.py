@@ -8,11 +8,11 @@ from typing import Any
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, Cancellation, ceremony_topic, consent_topic
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure, epoch_topic, key_topic
 from keyquorum_core.changes.owners import Notice
-from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.standing import REVOKED_POLICIES, revoked_roster
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import sign_many
@@ -46,7 +46,7 @@ def cancel(name: object, signer: str, *, consent: bool = False) -> bytes:
 def certificate(epoch: int, before: str, absent: tuple[str, ...] = (), **members: Any) -> bytes:
     plan = CeremonyPlan(
         ceremony(epoch), "demo", epoch, "MLKEM768_X25519", "demo", FIRST.digest, FIRST.quorum_of(),
-        NOW, kind=Kind.ROTATE, certificate=before,
+        NOW, kind=CeremonyKind.ROTATE, certificate=before,
     )  # fmt: skip
     found = EpochCertificate(replace(plan, **members), tuple(fixed(f"seed {n}") for n in range(3)), absent)
     return sign_many([identity(name) for name in found.signers], CERTIFICATE_TYPE, found.to_payload())
@@ -228,7 +228,7 @@ def main() -> None:
         {
             "name": name,
             "expect": expect,
-            "leaf": b64(leaf_of(content, NOW).to_bytes()),
+            "leaf": b64(ledger_entry_of(content, NOW).to_bytes()),
             "envelope": b64(content),
             "means": {topic.tag: value for topic, value in sets.items()},
         }

@@ -1,8 +1,8 @@
 """Writes docs/spec/vectors/joining.json."""
 
-from keyquorum_core.joining.link import Link, pin_of
+from keyquorum_core.joining.link import BoardLink, pin_of
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.sponsor import sponsor_words
+from keyquorum_core.joining.sponsor import sponsor_phrase
 from keyquorum_core.joining.words import WORDS
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_runtime.joining.roster_reports import RosterReport
@@ -32,10 +32,10 @@ def main() -> None:
         "joining",
         "docs/spec/joining.md. The link has the certificate 'certificate' and an invitation of zeros.",
         [{"name": name, "envelope": b64(data), "error": error} for name, data, error in cases],
-        link=Link("127.0.0.1:7444", "demo", pin_of(b"certificate"), bytes(20)).encode(),
+        link=BoardLink("127.0.0.1:7444", "demo", pin_of(b"certificate"), bytes(20)).encode(),
         words_of_request=request.words,
         roster_sha256=fixed("roster").hex(),
-        words_with_roster=sponsor_words(request, fixed("roster").hex()),
+        words_with_roster=sponsor_phrase(request, fixed("roster").hex()),
         roster_report={"item": report.encode().decode(), "message": report.message.hex()},
         word_list=" ".join(WORDS),
         identities={"olga": {"public": b64(identity("olga").public.to_bytes())}},

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from keyquorum_core.leaves import types as v
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 
 TARGET = Path(__file__).resolve().parents[3] / "docs" / "spec" / "vectors" / "leaves.json"
 NOW = 1_800_000_000
@@ -41,7 +41,7 @@ JOB_MEMBERS: dict[str, Any] = {
 }
 
 
-def leaves() -> dict[str, v.LedgerLeaf | Leaf]:
+def leaves() -> dict[str, v.LedgerEntry | ReleaseEntry]:
     submitted = {
         **JOB_MEMBERS,
         "classification": "research",
@@ -50,7 +50,7 @@ def leaves() -> dict[str, v.LedgerLeaf | Leaf]:
         "time": NOW,
     }
     denied = {**JOB_MEMBERS, "time": NOW + 1}
-    intent = Leaf(JOB, digest("manifest"), digest("key"), digest("evidence"), "demo", 1, NOW + 2, "worker")
+    intent = ReleaseEntry(JOB, digest("manifest"), digest("key"), digest("evidence"), "demo", 1, NOW + 2, "worker")
     telemetry: dict[str, Any] = {
         "job_id": JOB,
         "worker_sha256": digest("worker"),
@@ -80,10 +80,14 @@ def leaves() -> dict[str, v.LedgerLeaf | Leaf]:
             **denied, intent_sha256=v.NOTHING, seat="coordinator", reason="UNKNOWN_KEY", **NO_POLICY
         ),
         "job.denied by a custodian": v.JobDenied(
-            **denied, intent_sha256=intent.hash().hex(), seat=v.custodian_seat("ch-1"), reason="REGION", **POLICY
+            **denied,
+            intent_sha256=intent.hash().hex(),
+            seat=v.custodian_decision_point("ch-1"),
+            reason="REGION",
+            **POLICY,
         ),
         "release.intent": intent,
-        "telemetry, first batch": v.Telemetry(
+        "telemetry, first batch": v.TelemetryEntry(
             **telemetry,
             sequence=0,
             previous_sha256=v.NOTHING,
@@ -91,7 +95,7 @@ def leaves() -> dict[str, v.LedgerLeaf | Leaf]:
             content_sha256=digest("content 0"),
             last=False,
         ),
-        "telemetry, last batch": v.Telemetry(
+        "telemetry, last batch": v.TelemetryEntry(
             **telemetry,
             sequence=1,
             previous_sha256=digest("batch 0"),
@@ -99,7 +103,7 @@ def leaves() -> dict[str, v.LedgerLeaf | Leaf]:
             content_sha256=digest("content 1"),
             last=True,
         ),
-        "result, completed": v.Result(
+        "result, completed": v.ResultEntry(
             **ended,
             outcome="completed",
             reason="",
@@ -108,32 +112,36 @@ def leaves() -> dict[str, v.LedgerLeaf | Leaf]:
             result_sha256=digest("result"),
             log_sha256=digest("log"),
         ),
-        "result, cancelled": v.Result(**ended, outcome="cancelled", reason="CANCELLED", **nothing),
+        "result, cancelled": v.ResultEntry(**ended, outcome="cancelled", reason="CANCELLED", **nothing),
         "ceremony": v.Ceremony(**ceremony, certificate_sha256=digest("certificate"), reason=""),
         "ceremony, given up": v.Ceremony(**ceremony, certificate_sha256=v.NOTHING, reason="CEREMONY"),
-        "roster": v.RosterInUse(
+        "roster": v.RosterInUseEntry(
             roster_sha256=digest("roster"), roster_version=3, custodians=5, expires_at=NOW + 86400, time=NOW - 9
         ),
-        "revocation": v.Revocation(
+        "revocation": v.RevocationEntry(
             target="hardware",
             subject_sha256=digest("chip"),
             document_sha256=digest("document"),
             document_version=2,
             time=NOW,
         ),
-        "drill": v.Drill(
+        "drill": v.DrillEntry(
             drill="custodian-lost", passed=True, report_sha256=digest("report"), duration_ms=812, time=NOW
         ),
-        "continuation": v.Continuation(
+        "continuation": v.SuccessorLedgerEntry(
             origin_sha256=digest("demo/ledger"),
             keys_sha256=digest("keys"),
             size=1005,
             root_sha256=digest("root"),
             time=NOW,
         ),
-        "alarm": v.Alarm(alarm="fork", seat=v.custodian_seat("de-1"), evidence_sha256=digest("two"), time=NOW),
+        "alarm": v.AlarmEntry(
+            alarm="fork", seat=v.custodian_decision_point("de-1"), evidence_sha256=digest("two"), time=NOW
+        ),
         "run": v.Run(grant_id=digest("grant")[:32], job_id="a" * 26, recipient_sha256=digest("worker"), time=NOW),
-        "change": v.Change(kind="data-set", topic_sha256=digest("topic"), content_sha256=digest("content"), time=NOW),
+        "change": v.ChangeEntry(
+            kind="data-set", topic_sha256=digest("topic"), content_sha256=digest("content"), time=NOW
+        ),
         "result of three ranks": v.ResultOfRanks(
             **ended,
             outcome="failed",
@@ -231,7 +239,7 @@ def document() -> dict[str, object]:
             "operation": "leaf",
             "expect": "ok",
             "data": data.decode(),
-            "hash": v.parse_leaf(data).hash().hex(),
+            "hash": v.parse_ledger_entry(data).hash().hex(),
         }
         for name, data in good.items()
     ]

@@ -28,13 +28,13 @@ from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.cosignatures import Cosigner, cosignature_message, subtree_message, verify_signature
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, leaf_hash
-from keyquorum_core.ledger.notes import Note, NoteSignature, parse_note
+from keyquorum_core.ledger.notes import NoteSignature, SignedNote, parse_note
 from keyquorum_core.ledger.proofs import consistency_proof, inclusion_proof, reader_of, tree_root
 from keyquorum_core.ledger.tiles import EntryBundle, Tile, encode_bundle, encode_tile, tiles_between
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.ledger.witness_policy import witness_policy
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 
 TARGET = Path(__file__).resolve().parents[3] / "docs" / "spec" / "vectors" / "ledger.json"
 NOW = 1_800_000_000
@@ -89,7 +89,7 @@ class Kept:
         signed = log.sign(size, root, now)
         first, second = signed.note.signatures
         second = self.line(log.keys.ml_dsa_44, signed.checkpoint, second, now)
-        return SignedCheckpoint(signed.checkpoint, Note(signed.note.text, (first, second)), now)
+        return SignedCheckpoint(signed.checkpoint, SignedNote(signed.note.text, (first, second)), now)
 
     def cosign(self, cosigner: Cosigner, checkpoint: Checkpoint, now: int = NOW) -> tuple[NoteSignature, NoteSignature]:
         first, second = cosigner.cosign(checkpoint, now)
@@ -154,9 +154,11 @@ def trees(out: Vectors) -> tuple[list[bytes], dict[tuple[int, int], bytes]]:
     for number in range(7):
         digests = [hashlib.sha256(f"{what} {number}".encode()).hexdigest() for what in ("manifest", "key", "evidence")]
         recipient = "owner" if number % 2 == 0 else "worker"
-        evidence = Leaf.NO_EVIDENCE if recipient == "owner" else digests[2]
+        evidence = ReleaseEntry.NO_EVIDENCE if recipient == "owner" else digests[2]
         job = "abcdefghijklmnopqrstuvwxy" + "abcdefg"[number]
-        leaves.append(Leaf(job, digests[0], digests[1], evidence, "demo", 1, NOW - 70 + number, recipient).to_bytes())
+        leaves.append(
+            ReleaseEntry(job, digests[0], digests[1], evidence, "demo", 1, NOW - 70 + number, recipient).to_bytes()
+        )
     nodes: dict[tuple[int, int], bytes] = {}
     tree = CompactRange()
     for number, data in enumerate(leaves):
@@ -534,7 +536,7 @@ def quorums(out: Vectors, signed: SignedCheckpoint, witnesses: list[Cosigner]) -
         ("three, too long ago", "STALE", two, lines, NOW + 601, NOW + 1),
         ("three, in the future", "STALE", two, lines, NOW - 61, 0),
     ):
-        note = Note(signed.note.text, (*log, *cosigned)).encode()
+        note = SignedNote(signed.note.text, (*log, *cosigned)).encode()
         members: Vector = {"rule": rule, "custodians": custodians, "now": now, "oldest": oldest}
         if expect == "ok":
             members["quorum_time"] = NOW

@@ -10,10 +10,10 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.engine import PolicyEngine
 from keyquorum_core.policy.facts import (
+    DecidingRole,
     JobFacts,
+    PolicyRequest,
     QuorumFacts,
-    Request,
-    Seat,
     WorkerFacts,
     cluster_entity,
     custodian_entity,
@@ -50,10 +50,10 @@ POLICIES = {
 DIGEST = "5a" * 32
 
 
-def requests() -> list[tuple[str, Request]]:
+def requests() -> list[tuple[str, PolicyRequest]]:
     sanctions = ControlledList(7, [ListEntry("provider", "shady", ("5A*",))])
-    here = Situation(Seat("custodian", "ch-1", "CH"), QuorumFacts(3, 2), NOW, {"sanctions": sanctions})
-    intake = Situation(Seat("coordinator"), QuorumFacts(3, 2), NOW, {"sanctions": sanctions})
+    here = Situation(DecidingRole("custodian", "ch-1", "CH"), QuorumFacts(3, 2), NOW, {"sanctions": sanctions})
+    intake = Situation(DecidingRole("coordinator"), QuorumFacts(3, 2), NOW, {"sanctions": sanctions})
     job = JobFacts(
         "a" * 26, "alice", "research", "5A002", ("eu", "CH"), ("sev-snp",), ("chemistry",), "chem-2027", 3,
         lifetime_seconds=86400, wall_seconds=600, cpus=2, gpus=1, memory_mib=2048,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from keyquorum_core.changes import owners, standing, transfers, waiting
-from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
-from keyquorum_core.changes.transfers import Acceptance, Transfer
+from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.datasets.deletion import DATA_SET, JOB, Deletion
 from keyquorum_core.operators.bulletin import sign_bulletin
@@ -22,11 +22,11 @@ ABOUT = (
     " read at the time now (docs/spec/data-store.md)."
 )
 BOB, CAROL = identity("bob").public, identity("carol").public
-TO_BOB = Transfer("alice", ALICE, "bob", BOB.fingerprint)
+TO_BOB = OwnerTransfer("alice", ALICE, "bob", BOB.fingerprint)
 _Row = tuple[str, bytes, str, dict[Topic, str]]
 
 
-def transfer(value: Transfer, signer: str, after: bytes = b"", now: int = NOW) -> bytes:
+def transfer(value: OwnerTransfer, signer: str, after: bytes = b"", now: int = NOW) -> bytes:
     return sign_bulletin(
         value.change(FIRST, now, name_of(after).digest if after else "", now + 600), [identity(signer)]
     )
@@ -63,16 +63,16 @@ def _counts(name: str, content: bytes, custodian: str, marks: dict[Topic, str]) 
     return name, said, "ok", {name_of(said).topic: "", **marks}
 
 
-def _offer(giver: str, name: str, heir: str, heirs_name: str) -> Transfer:
+def _offer(giver: str, name: str, heir: str, new_owners_name: str) -> OwnerTransfer:
     """``giver`` and ``heir`` name identities."""
-    return Transfer(name, identity(giver).public, heirs_name, identity(heir).public.fingerprint)
+    return OwnerTransfer(name, identity(giver).public, new_owners_name, identity(heir).public.fingerprint)
 
 
-def _almost(what: str, giver: str, name: str, heir: str, heirs_name: str) -> list[_Row]:
+def _almost(what: str, giver: str, name: str, heir: str, new_owners_name: str) -> list[_Row]:
     """A transfer that needs one more custodian."""
-    value = _offer(giver, name, heir, heirs_name)
+    value = _offer(giver, name, heir, new_owners_name)
     content = transfer(value, giver)
-    accepted = acceptance(content, heir, name=heirs_name)
+    accepted = acceptance(content, heir, name=new_owners_name)
     waits = f"waiting {value.heir_fingerprint} {value.identity.fingerprint}"
     return [
         (what, content, "ok", {value.topic: "", _mark(content): waits}),
@@ -90,7 +90,7 @@ def _one_name() -> list[_Row]:
     over = {
         _mark(first[0][1]): "over",
         transfers.retired(CAROL.fingerprint): f"carol carol {dave} owner",
-        transfers.heirs_name(dave): "carol",
+        transfers.new_owners_name(dave): "carol",
         transfers.transferred("carol"): CAROL.fingerprint,
     }
     as_heir = transfer(_offer("frank", "frank", "dave", "eve"), "frank")
@@ -128,7 +128,7 @@ def _in_turn() -> list[_Row]:
         over = {
             _mark(rows[0][1]): "over",
             transfers.retired(giver): f"ward ward {heir} owner",
-            transfers.heirs_name(heir): "ward",
+            transfers.new_owners_name(heir): "ward",
             transfers.transferred("ward"): giver,
         } | ({transfers.displaced(giver): chain} if chain else {})
         starts += rows
@@ -148,7 +148,7 @@ def _kept_back() -> list[_Row]:
     over = {
         _mark(later[0][1]): "over",
         transfers.retired(giver): f"lab team {heir} owner",
-        transfers.heirs_name(heir): "team",
+        transfers.new_owners_name(heir): "team",
         transfers.transferred("lab"): giver,
     }
     oldest = _almost("the oldest transfer", "oldest owner", "lab", "later heir", "team")
@@ -156,7 +156,7 @@ def _kept_back() -> list[_Row]:
     same_heir = {
         _mark(oldest[0][1]): "over",
         transfers.retired(first): f"lab team {heir} owner",
-        transfers.heirs_name(heir): "team",
+        transfers.new_owners_name(heir): "team",
         transfers.transferred("lab"): first,
         transfers.displaced(first): f"{giver} {heir}",
     }
@@ -234,7 +234,7 @@ def ledger() -> list[_Row]:
     a, b, c = (each.id for each in FIRST.custodians[:3])
     alice, bob, topic = ALICE.fingerprint, BOB.fingerprint, TO_BOB.topic
     first = transfer(TO_BOB, "alice")
-    cancel = transfer(Transfer("alice", ALICE), "alice")
+    cancel = transfer(OwnerTransfer("alice", ALICE), "alice")
     second = transfer(TO_BOB, "alice", cancel)
     revoke = revocations([alice], [])
     ordered = transfer(replace(TO_BOB, by_operators=True), "ann", second)
@@ -244,7 +244,7 @@ def ledger() -> list[_Row]:
     over = {
         _mark(ordered): "over",
         transfers.retired(alice): f"alice bob {bob} operators",
-        transfers.heirs_name(bob): "bob",
+        transfers.new_owners_name(bob): "bob",
         transfers.transferred("alice"): alice,
         transfers.recovered("alice"): "",
     }
@@ -272,7 +272,7 @@ def ledger() -> list[_Row]:
         ("a change of a revoked owner", owned(data), "REVOKED", {}),
         ("the owner poses as the operators", transfer(replace(TO_BOB, by_operators=True), "alice"), "SIGNATURE", {}),
         ("the operators' transfer", ordered, "ok", {topic: "", _mark(ordered): f"waiting {bob}"}),
-        ("a revoked owner cancels", transfer(Transfer("alice", ALICE), "alice", now=NOW + 1), "REVOKED", {}),
+        ("a revoked owner cancels", transfer(OwnerTransfer("alice", ALICE), "alice", now=NOW + 1), "REVOKED", {}),
         _accepts("the heir accepts the operators' transfer", ordered),
         _counts("the first of a quorum", ordered, a, {}),
         _counts("the second of a quorum", ordered, b, over),
@@ -286,14 +286,14 @@ def ledger() -> list[_Row]:
         ("a change of a retired identity", owned(replace(data, name="other")), "UNKNOWN_OWNER", {}),
         (
             "a cancellation that is too late",
-            transfer(Transfer("alice", ALICE), "alice", now=NOW + 2),
+            transfer(OwnerTransfer("alice", ALICE), "alice", now=NOW + 2),
             "UNKNOWN_OWNER",
             {},
         ),
         ("another heir", owned(replace(data, signer=CAROL), "carol"), "UNKNOWN_OWNER", {}),
         *_heirs_lists(replace(data, signer=BOB)),
         ("a kind that no heir signs for a retired identity", owned(cipher, "bob"), "UNKNOWN_OWNER", {}),
-        ("back to a retired identity", transfer(Transfer("bob", BOB, "alice", alice), "bob"), "UNKNOWN_OWNER", {}),
+        ("back to a retired identity", transfer(OwnerTransfer("bob", BOB, "alice", alice), "bob"), "UNKNOWN_OWNER", {}),
         ("members", members, "ok", {Topic("members"): "1", standing.first_named("alice"): "aa" * 32}),
         (
             "the same name for another request",
@@ -311,7 +311,7 @@ def ledger() -> list[_Row]:
 def main() -> None:
     vectors: list[Vector] = []
     for name, content, expect, sets in ledger():
-        leaf, means = leaf_of(content, NOW).to_bytes(), {topic.tag: value for topic, value in sets.items()}
+        leaf, means = ledger_entry_of(content, NOW).to_bytes(), {topic.tag: value for topic, value in sets.items()}
         vectors.append({"name": name, "expect": expect, "leaf": b64(leaf), "envelope": b64(content), "means": means})
     order = Deletion(FIRST.digest, DATA_SET, DATA, ALICE, NOW)
     for name, deletion, signer, expect in (

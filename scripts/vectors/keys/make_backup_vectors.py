@@ -209,7 +209,7 @@ def frozen() -> dict[str, Any]:
         kept: dict[str, Any] = json.loads(BACKUP.read_text(encoding="utf-8"))["frozen"]
         return kept
     from keyquorum_core.backup.file import BackedEpoch, BackupStatement, BackupWriter
-    from keyquorum_core.backup.records import Record, pack_seeds
+    from keyquorum_core.backup.records import BackupBodyRecord, pack_seeds
     from keyquorum_core.crypto.hpke import RecipientKey
     from keyquorum_core.crypto.signing import Identity
 
@@ -220,10 +220,10 @@ def frozen() -> dict[str, Any]:
         "key_id": "demo", "retired_at": 0, "state": "active",
     }  # fmt: skip
     records = [
-        Record("file", {"name": "operators"}, b"[]"),
-        Record("epoch", epoch, b"a certificate"),
-        Record("seeds", {"epoch": 1, "key_id": "demo"}, pack_seeds({0: b"\x01" * 32, 2: b"\x02" * 32})),
-        Record("tpm", {"ak": "ab" * 32}, b"where it was"),
+        BackupBodyRecord("file", {"name": "operators"}, b"[]"),
+        BackupBodyRecord("epoch", epoch, b"a certificate"),
+        BackupBodyRecord("seeds", {"epoch": 1, "key_id": "demo"}, pack_seeds({0: b"\x01" * 32, 2: b"\x02" * 32})),
+        BackupBodyRecord("tpm", {"ak": "ab" * 32}, b"where it was"),
     ]
     for each in records:
         writer.add(each)

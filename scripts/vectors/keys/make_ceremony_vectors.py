@@ -22,7 +22,7 @@ from keyquorum_core.ceremony.make import Commitments, EpochCertificate, PartsHea
 from keyquorum_core.ceremony.parts import CeremonyKey, parts_info
 from keyquorum_core.ceremony.plan import NO_EPOCH, CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.rebuild import Gift, RebuildReceipt, RebuildRequest, gift_info
-from keyquorum_core.ceremony.states import MOVES, POSITIONS, Kind
+from keyquorum_core.ceremony.states import MOVES, POSITIONS, CeremonyKind
 from keyquorum_core.quorum import Custodian, Quorum
 
 PATH = Path(__file__).resolve().parents[3] / "docs" / "spec" / "vectors" / "ceremony.json"
@@ -30,9 +30,9 @@ ID = "000102030405060708090a0b0c0d0e0f"
 COMMITTEE = [Custodian("ch-1", "CH"), Custodian("de-1", "DE"), Custodian("fr-1", "FR"), Custodian("is-1", "IS")]
 QUORUM = Quorum({"at_least": 3}, COMMITTEE)
 PLAN = CeremonyPlan(ID, "demo", 1, "MLKEM768_X25519", "demo.local", "ab" * 32, QUORUM, 1_700_000_000)
-ROTATION = replace(PLAN, kind=Kind.ROTATE, epoch=2, certificate="ef" * 32)
-REPAIR = replace(PLAN, kind=Kind.REPAIR, certificate="ef" * 32, target="fr-1", ordered_by=OrderedBy.POLICY)
-DESTRUCTION = replace(PLAN, kind=Kind.DESTROY, certificate="ef" * 32)
+ROTATION = replace(PLAN, kind=CeremonyKind.ROTATE, epoch=2, certificate="ef" * 32)
+REPAIR = replace(PLAN, kind=CeremonyKind.REPAIR, certificate="ef" * 32, target="fr-1", ordered_by=OrderedBy.POLICY)
+DESTRUCTION = replace(PLAN, kind=CeremonyKind.DESTROY, certificate="ef" * 32)
 Vector = dict[str, Any]
 
 
@@ -102,7 +102,7 @@ def documents() -> list[Vector]:
         "a rotation by policy": ("plan", replace(ROTATION, ordered_by=OrderedBy.POLICY)),
         "a new version of a key": ("plan", replace(PLAN, epoch=2, certificate="ef" * 32)),
         "a repair by policy": ("plan", REPAIR),
-        "a replacement": ("plan", replace(REPAIR, kind=Kind.REPLACE, ordered_by=OrderedBy.OPERATORS)),
+        "a replacement": ("plan", replace(REPAIR, kind=CeremonyKind.REPLACE, ordered_by=OrderedBy.OPERATORS)),
         "a destruction": ("plan", DESTRUCTION),
         "a canary's policy": ("plan", replace(PLAN, policy=KeyPolicy(5, 1, 60, 0, 0, True))),
         "a ceremony key": ("ceremony-key", key),

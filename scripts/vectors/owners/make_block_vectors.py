@@ -7,7 +7,7 @@ from dataclasses import replace
 from itertools import repeat
 
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest, encrypt_blocks
-from keyquorum_core.datasets.header import Description
+from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.encoding import jcs
 from keyquorum_core.job.artifact import ciphertext_size
 from scripts.vectors.vector_files import b64, fixed, identity, write
@@ -19,7 +19,7 @@ def main() -> None:
     key, plain = fixed("body key"), (bytes(range(251)) * (SIZE // 251 + 1))[:SIZE]
     blocks = encrypt_blocks(key, io.BytesIO(plain), repeat(memoryview(bytearray(BLOCK_BYTES))))
     digests = [block_digest(each, "blake3") for each in blocks]
-    about = Description("demo", "alice", identity("alice").public, "cohort", "personal", block_hash="blake3")
+    about = DataSetDescription("demo", "alice", identity("alice").public, "cohort", "personal", block_hash="blake3")
     about = replace(about, body_size=ciphertext_size(SIZE), body_sha256=body_digest(digests, "blake3"))
     cases = [
         ("valid", about.payload(), ""),

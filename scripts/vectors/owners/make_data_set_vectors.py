@@ -10,8 +10,8 @@ from dataclasses import replace
 from keyquorum_core.crypto.signing import peek_payload, sign
 from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest, encrypt_blocks
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.header import HEADER_TYPE, Description, make_header
-from keyquorum_core.datasets.listing import Entry, encode_listing
+from keyquorum_core.datasets.header import HEADER_TYPE, DataSetDescription, make_header
+from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.datasets.sealing_key import assemble, endorse, sealing_context, seed_keys
 from keyquorum_core.derivation import contributions
 from keyquorum_core.encoding import jcs
@@ -41,7 +41,7 @@ def main() -> None:
 
     alice, bob, body_key = identity("alice"), identity("bob"), fixed("body key")
     body = b"".join(encrypt_blocks(body_key, io.BytesIO(b"a record"), [memoryview(bytearray(BLOCK_BYTES))]))
-    about = Description("demo", "alice", alice.public, "cohort", "personal", regions=("eu",))
+    about = DataSetDescription("demo", "alice", alice.public, "cohort", "personal", regions=("eu",))
     about = replace(about, body_size=len(body), body_sha256=body_digest([hashlib.sha256(body).digest()]))
     header = make_header(about, body_key, key, alice)
     a, b, c = header.entries
@@ -55,7 +55,7 @@ def main() -> None:
         envelope = sign(identity(signer), HEADER_TYPE, data) if signer else edited(front[4:], payload=b64(data))
         return len(envelope).to_bytes(4, "big") + envelope + table
 
-    listing = encode_listing([Entry("aa/b", 3, executable=True), Entry("cc/d", 0, same_as="aa/b")])
+    listing = encode_listing([ListedFile("aa/b", 3, executable=True), ListedFile("cc/d", 0, same_as="aa/b")])
     grant = Grant(header.digest, "bob", NOW, NOW + 60, "00" * 16, "ab" * 32, ("eu",), {"mean.json": 100})
     granted, revocation = grant.sign(alice), GrantRevocation("demo", "alice", grant.id)
     cases = {

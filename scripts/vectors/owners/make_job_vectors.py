@@ -302,7 +302,7 @@ def manifest() -> None:
         ("window over", NOW + 86400, "EXPIRED"),
     ):
         opens(name, envelope, expect, now=now)
-    opening = m.Opening(m.job_id(data), "0f" * 16, "ab" * 32, 4096, True)
+    opening = m.KeyCommitment(m.job_id(data), "0f" * 16, "ab" * 32, 4096, True)
     result = m.ResultStatement(
         job_id=m.job_id(data),
         worker=stranger.public.fingerprint,
@@ -375,16 +375,20 @@ def release() -> None:
     vectors: list[Vector] = []
     custodian, stranger = identity("custodian ch-1"), identity("mallory")
     subject, answer_key = fixed("subject"), Ed25519PrivateKey.from_private_bytes(fixed("answer key"))
-    leaf = r.Leaf("abcdefghijklmnopqrstuvwxyz", subject.hex(), "11" * 32, "22" * 32, "chem-2027", 1, NOW, "worker")
+    leaf = r.ReleaseEntry(
+        "abcdefghijklmnopqrstuvwxyz", subject.hex(), "11" * 32, "22" * 32, "chem-2027", 1, NOW, "worker"
+    )
     data = leaf.to_bytes()
 
     def leaves(name: str, blob: bytes, expect: str) -> None:
         vectors.append({"name": f"leaf: {name}", "operation": "leaf", "leaf": b64(blob), "expect": expect})
 
-    owner = r.Leaf(leaf.job_id, subject.hex(), "11" * 32, r.Leaf.NO_EVIDENCE, "chem-2027", 1, NOW, "owner").to_bytes()
+    owner = r.ReleaseEntry(
+        leaf.job_id, subject.hex(), "11" * 32, r.ReleaseEntry.NO_EVIDENCE, "chem-2027", 1, NOW, "owner"
+    ).to_bytes()
     for name, blob in (("for a worker", data), ("for the owner", owner)):
         leaves(name, blob, "ok")
-        vectors[-1]["hash"] = r.Leaf.parse(blob).hash().hex()
+        vectors[-1]["hash"] = r.ReleaseEntry.parse(blob).hash().hex()
     leaves("with egress", data.replace(b'"epoch"', b'"egress":["qpu.example:443"],"epoch"'), "ok")
     vectors[-1]["hash"] = dataclasses.replace(leaf, egress=("qpu.example:443",)).hash().hex()
     leaves("empty egress", data.replace(b'"epoch"', b'"egress":[],"epoch"'), "LEAF")
@@ -571,8 +575,8 @@ def telemetry() -> None:
     worker, other = identity("worker"), identity("mallory")
     maker, key, job = worker.public.to_bytes(), fixed("telemetry key"), "abcdefghijklmnopqrstuvwxyz"
     records = (
-        t.Record(NOW, "key-released", {"custodians": 3, "lease_seconds": 3600}),
-        t.Record(NOW + 10, "usage", {"memory_bytes": 1 << 30, "seconds": 10}),
+        t.TelemetryEvent(NOW, "key-released", {"custodians": 3, "lease_seconds": 3600}),
+        t.TelemetryEvent(NOW + 10, "usage", {"memory_bytes": 1 << 30, "seconds": 10}),
     )
     content = t.seal_records(key, records, job, maker, 0)
     digest = hashlib.sha256(content).hexdigest()

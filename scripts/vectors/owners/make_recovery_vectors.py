@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 from keyquorum_core import derivation
 from keyquorum_core.crypto.signing import sign
-from keyquorum_core.datasets.header import Description, make_header
+from keyquorum_core.datasets.header import DataSetDescription, make_header
 from keyquorum_core.datasets.sealing_key import sealing_context, seed_keys
 from keyquorum_core.quorum import Custodian, Quorum
-from keyquorum_core.recovery.answer import Seeds, Share, write_answer
+from keyquorum_core.recovery.answer import EpochSeeds, RecoveryShare, write_answer
 from keyquorum_core.recovery.file import pack, unpack
 from keyquorum_core.recovery.items import NamedKey, SealedKey, SlotItem
-from keyquorum_core.recovery.request import REQUEST_TYPE, Request, write_request
+from keyquorum_core.recovery.request import REQUEST_TYPE, RecoveryRequest, write_request
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, flip, identity, recipient, splice, write
 
 SUITE = "MLKEM768_X25519"
@@ -29,7 +29,7 @@ BODY_KEY = fixed("body key")
 def request_file() -> bytes:
     pairs = seed_keys(SUITE, derivation.contributions(SEEDS, sealing_context("demo", 1, SUITE)))
     to = SimpleNamespace(key_id="demo", epoch=1, publics=[pair.public for pair in pairs.values()])
-    header = make_header(Description("demo", "alice", ALICE.public, "cohort", "research"), BODY_KEY, to, ALICE)  # type: ignore[arg-type]
+    header = make_header(DataSetDescription("demo", "alice", ALICE.public, "cohort", "research"), BODY_KEY, to, ALICE)  # type: ignore[arg-type]
     items = (
         NamedKey("demo", 1, "data", "files"),
         SlotItem("demo", 2, "billing", "research", "", fixed("slot", 24)),
@@ -39,11 +39,11 @@ def request_file() -> bytes:
 
 
 def answer(custodian: str, *, lying: bool = False, refusing: bool = False, owner: str = "alice") -> bytes:
-    request = Request.open(request_file())
-    seeds = Seeds({index: SEEDS[index] for index in QUORUM.indices_of(custodian)}, QUORUM, SUITE)
+    request = RecoveryRequest.open(request_file())
+    seeds = EpochSeeds({index: SEEDS[index] for index in QUORUM.indices_of(custodian)}, QUORUM, SUITE)
     shares = [seeds.share(item, "alice") for item in request.items]
     if lying:
-        shares = [Share(QUORUM, dict.fromkeys(share.values, fixed("lie"))) for share in shares]
+        shares = [RecoveryShare(QUORUM, dict.fromkeys(share.values, fixed("lie"))) for share in shares]
     given = ["REVOKED: no"] * len(shares) if refusing else shares
     cover = replace(request.cover, owner=owner)
     return write_answer(cover, given, cluster="demo", custodian=custodian, backed_up_at=NOW)
@@ -51,7 +51,7 @@ def answer(custodian: str, *, lying: bool = False, refusing: bool = False, owner
 
 def requests() -> list[Vector]:
     good = request_file()
-    cover = Request.open(good).cover
+    cover = RecoveryRequest.open(good).cover
     envelope, items = unpack("request", good)
 
     def bad(name: str, file: bytes, expect: str) -> Vector:
@@ -91,7 +91,7 @@ def combinations() -> list[Vector]:
 
 
 def main() -> None:
-    contexts = [item.context("alice") for item in Request.open(request_file()).items[:2]]
+    contexts = [item.context("alice") for item in RecoveryRequest.open(request_file()).items[:2]]
     roots = [derivation.root(derivation.contributions(SEEDS, context), context) for context in contexts]
     write(
         "recovery",

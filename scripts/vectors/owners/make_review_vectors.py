@@ -7,7 +7,7 @@ import base64
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.request import GrantRequest, Mailbox, Terms
-from keyquorum_core.datasets.review import Decision, HeldEnd, Reviewer, make_lock, write_start
+from keyquorum_core.datasets.review import HeldEnd, ReviewDecision, Reviewer, make_lock, write_start
 from scripts.vectors.vector_files import Vector, write
 
 
@@ -21,7 +21,7 @@ if __name__ == "__main__":
     asked = GrantRequest(
         "demo", "lab", owner.public, key.public, "hospital", owner.public, "cohort", 1, b"k", 1, "0" * 64
     )
-    decision = Decision(asked.digest, "hospital", "lab", approved=False).carrying(b"no", key.public)
+    decision = ReviewDecision(asked.digest, "hospital", "lab", approved=False).carrying(b"no", key.public)
     write(
         "review",
         "Parse `envelope` as its `kind` (docs/spec/review.md). The HPKE key is derived from 'review vectors'.",

@@ -11,12 +11,12 @@ from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.ciphertext import SlotKey
 from keyquorum_core.release.key_request import KEY_REQUEST_TYPE, KEY_REQUEST_TYPE_2, KeyRequest
-from keyquorum_core.release.slots import Scope
-from keyquorum_core.release.stock_copy import STOCK_TYPE, StockCopy, sign_stock, stock_digest
+from keyquorum_core.release.slots import SlotScope
+from keyquorum_core.release.stock_copy import STOCK_TYPE, ReserveCopy, reserve_digest, sign_reserve
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, flip, identity, recipient, write
 
 ALICE = identity("alice")
-SCOPE = Scope("demo", "alice", "billing", "research", "")
+SCOPE = SlotScope("demo", "alice", "billing", "research", "")
 CERTIFICATE = fixed("certificate").hex()
 SEEDS = [fixed(f"seed {index}") for index in range(3)]
 REQUEST = KeyRequest(
@@ -101,20 +101,20 @@ def change() -> Vector:
 
 
 def stocks() -> list[Vector]:
-    made_for = stock_digest(SCOPE.digest, CERTIFICATE, ALICE.public)
+    made_for = reserve_digest(SCOPE.digest, CERTIFICATE, ALICE.public)
     entries = [(fixed(f"ticket {each}", 24), fixed(f"check {each}", 16)) for each in range(2)]
-    payload = StockCopy(made_for.hex(), b"".join(map(b"".join, entries))).payload()
+    payload = ReserveCopy(made_for.hex(), b"".join(map(b"".join, entries))).payload()
 
     def case(name: str, envelope: bytes, expect: str) -> Vector:
         return {"name": name, "operation": "stock", "envelope": b64(envelope), "expect": expect}
 
-    other_epoch = stock_digest(SCOPE.digest, fixed("another certificate").hex(), ALICE.public)
+    other_epoch = reserve_digest(SCOPE.digest, fixed("another certificate").hex(), ALICE.public)
     half = b'{"entries":"%s","made_for":"%s"}' % (b64(bytes(20)).encode(), made_for.hex().encode())
     listed = [[each.hex() for each in entry] for entry in entries]
     return [
-        case("stock", sign_stock(ALICE, made_for, entries), "ok") | {"entries": listed},
+        case("stock", sign_reserve(ALICE, made_for, entries), "ok") | {"entries": listed},
         case("stock-of-another-signer", sign(identity("bob"), STOCK_TYPE, payload), "SIGNATURE"),
-        case("stock-of-another-epoch", sign_stock(ALICE, other_epoch, entries), "DIGEST"),
+        case("stock-of-another-epoch", sign_reserve(ALICE, other_epoch, entries), "DIGEST"),
         case("stock-of-another-type", sign(ALICE, KEY_REQUEST_TYPE_2, payload), "MALFORMED"),
         case("stock-with-half-an-entry", sign(ALICE, STOCK_TYPE, half), "MALFORMED"),
     ]

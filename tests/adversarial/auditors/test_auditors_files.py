@@ -12,7 +12,7 @@ import pytest
 from keyquorum.cli import run
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import NOTHING, Alarm, Change, Telemetry
+from keyquorum_core.leaves.types import NOTHING, AlarmEntry, ChangeEntry, TelemetryEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.notes import NoteSignature
 from tests.support.boards.lying_board import founded, made
@@ -57,19 +57,19 @@ def report(at, *more):
 
 def test_large_numbers_in_leaves_do_not_prevent_a_report(tmp_path):
     digests = {f"{name}_sha256": NOTHING for name in ("worker", "evidence", "previous", "statement", "content")}
-    leaf = Telemetry(
+    leaf = TelemetryEntry(
         job_id=JOB, sequence=0, records=2**53 - 1, last=True, development=False, time=int(time.time()), **digests
     )
     assert JOB in report(desk(tmp_path, [release(), *[leaf.to_bytes()] * 1025]))[0]
 
 
 def test_a_report_shows_a_change_as_readable(tmp_path):
-    change = Change(kind="policy", topic_sha256=DIGEST, content_sha256=DIGEST, time=int(time.time()))
+    change = ChangeEntry(kind="policy", topic_sha256=DIGEST, content_sha256=DIGEST, time=int(time.time()))
     assert report(desk(tmp_path, [change.to_bytes()]))[0].count("unreadable bytes") == 0
 
 
 def test_a_report_does_not_count_a_listed_leaf_as_left_out(tmp_path):
-    alarm = Alarm(alarm="fork", seat="coordinator", evidence_sha256=DIGEST, time=2**40)
+    alarm = AlarmEntry(alarm="fork", seat="coordinator", evidence_sha256=DIGEST, time=2**40)
     assert report(desk(tmp_path, [release(), alarm.to_bytes(), release()]))[1]["leaves_after"] == 0
 
 

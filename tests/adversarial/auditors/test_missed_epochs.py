@@ -5,7 +5,7 @@ import shutil
 import pytest
 from sqlalchemy import update
 
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.crypto.signing import Identity
@@ -56,7 +56,7 @@ async def test_a_file_of_a_destroyed_epoch_still_repairs_a_rewrapped_data_set(sc
 
 
 async def test_a_coordinator_whose_backup_lacks_a_roster_learns_the_later_epochs(scene, monkeypatch):
-    backup, honest = scene.backup(), Contents.candidates
+    backup, honest = scene.backup(), ChangeContents.candidates
     await next_roster(scene)
     false = sign_roster(scene.committee.roster, [Identity.generate()])
     await rotate(scene)
@@ -67,7 +67,7 @@ async def test_a_coordinator_whose_backup_lacks_a_roster_learns_the_later_epochs
         async for each in honest(*given, **named):
             yield each
 
-    monkeypatch.setattr(Contents, "candidates", liar_first)
+    monkeypatch.setattr(ChangeContents, "candidates", liar_first)
     await scene.restore(backup)
     server = scene.running.server
     await server.tending.look()

@@ -13,10 +13,10 @@ from keyquorum.jobs.packed.packing import PackedJob, pack
 from keyquorum.jobs.services.folder import read_service
 from keyquorum.jobs.services.methods import _pack
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.datasets.parts import DataInput, Parts
+from keyquorum_core.datasets.parts import DataInput, DataSetParts
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import peek_manifest
-from keyquorum_core.release.protocol import Leaf, open_share
+from keyquorum_core.release.protocol import ReleaseEntry, open_share
 from tests.support.agents import describe
 from tests.support.bed.committee import found_committee
 from tests.support.client_world import job_folder
@@ -43,7 +43,7 @@ def packed_header(site, folder):
 
 
 def opened(committee, request):
-    parts, leaf_hash = Parts(request.data), Leaf.parse(request.leaf).hash()
+    parts, leaf_hash = DataSetParts(request.data), ReleaseEntry.parse(request.leaf).hash()
     for node in committee.nodes.values():
         answer = node.gate.release(request)
         parts.add(open_share(answer, committee.owner.recipient, leaf_hash, committee.quorum, with_parts=True).parts)

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_coordinator.jobs.revocations import Withdrawals
-from keyquorum_coordinator.ledger.changes import Changes
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
+from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
@@ -30,7 +30,7 @@ async def restored(scene, monkeypatch):
         await client.revoke(old := await next_list(scene, client, "a" * 64))
         await client.revoke(lift := await next_list(scene, client, "a" * 64, lift=True))
         new = await next_list(scene, client, "b" * 64)
-    monkeypatch.setattr(Withdrawals, "relay", lambda _: asyncio.Event().wait())
+    monkeypatch.setattr(RevocationsInForce, "relay", lambda _: asyncio.Event().wait())
     await scene.restore(backup)
     server = scene.running.server
     await server.changes.take_offers(decide=True)
@@ -56,7 +56,7 @@ async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(scen
 async def test_an_ordinary_revocation_waits_for_no_question(restored, monkeypatch):
     await restored.withdrawals._follow_ledger(sure=True)
     assert await restored.withdrawals.document() == restored.lift
-    monkeypatch.delattr(Changes, "ask")
+    monkeypatch.delattr(ChangeRecorder, "ask")
     await restored.withdrawals.accept(restored.new)
 
 
@@ -67,7 +67,7 @@ async def test_copies_of_a_certificate_do_not_share_a_slow_line(scene, monkeypat
         asked.append(link)
         return await asyncio.sleep(0.4, SimpleNamespace(content=b"large"))
 
-    monkeypatch.setattr(Contents, "_fetch", fetch)
+    monkeypatch.setattr(ChangeContents, "_fetch", fetch)
     assert await anext(scene.running.server.changes.contents.candidates("a" * 64)) == b"large"
     assert len(asked) == 1
 

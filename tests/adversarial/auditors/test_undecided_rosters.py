@@ -11,7 +11,7 @@ from keyquorum.cli import run
 from keyquorum.cluster.ledger.export import export
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum.cluster.ledger.source import DirectorySource
-from keyquorum_coordinator.ledger.decided_rosters import QUESTION, DecidedRosters
+from keyquorum_coordinator.ledger.decided_rosters import QUESTION, CommittedRosters
 from keyquorum_coordinator.ledger.http import LedgerReader
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER
@@ -83,7 +83,7 @@ async def test_a_copy_of_the_log_proves_only_the_present_roster(scene, tmp_path,
     server, present = scene.running.server, scene.committee.roster
     await server.witnesses.cosigned(server.sequencer.latest.checkpoint.size)
     monkeypatch.setattr(server.changes, "ask", asked := AsyncMock(wraps=server.changes.ask))
-    reader = LedgerReader(server.sequencer, server.cosignatures, DecidedRosters(server.changes, present))
+    reader = LedgerReader(server.sequencer, server.cosignatures, CommittedRosters(server.changes, present))
     source = HttpSource(await reader.start("127.0.0.1:0"))
     try:
         assert not (await export(source, present.log_trust(), tmp_path / "copy")).gap
@@ -104,7 +104,7 @@ async def test_a_running_program_lists_uses_after_a_new_roster(scene):
     async with connect(scene) as alice:
         await next_roster(scene)
         server = scene.running.server
-        rosters = DecidedRosters(server.changes, scene.committee.roster)
+        rosters = CommittedRosters(server.changes, scene.committee.roster)
         reader = LedgerReader(server.sequencer, server.cosignatures, rosters)
         try:
             assert await alice.grant_uses("0" * 64, log=await reader.start("127.0.0.1:0")) == ()

@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from rich.console import Console
 
-from keyquorum.admin.audit.facts import Facts
+from keyquorum.admin.audit.facts import AuditFacts
 from keyquorum.cli.ui.cluster import view
 from keyquorum.console import reports
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes import owners
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.encoding.names import is_printable
 from keyquorum_core.operators.roster import sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
@@ -34,7 +34,7 @@ NAMED = owned(owners.DataSetValue(**OF_ALICE, name="cohort", digest=DATA))
 def test_a_revocation_counts_with_every_version_of_unicode():
     entry = {"target": "owner", "subject": ALICE.fingerprint, "reason": "stolen \U0001fae8 \u0378", "at": NOW}
     ledger, contents = Ledger(), (ROSTER, change("revocations", {"revoked": [entry], "lifted": []}, "ann"), NAMED)
-    assert [ledger.enter(leaf_of(each, NOW), each)[0] for each in contents] == ["ok", "ok", "REVOKED"]
+    assert [ledger.enter(ledger_entry_of(each, NOW), each)[0] for each in contents] == ["ok", "ok", "REVOKED"]
 
 
 def test_every_text_that_an_earlier_release_has_accepted_stays_printable():
@@ -71,8 +71,8 @@ async def test_the_audit_knows_a_true_canary(scene, monkeypatch, tmp_path):
 
 
 def test_a_change_with_a_false_time_stays_in_the_report_of_its_period(tmp_path):
-    with closing(Facts(tmp_path, NOW - 60, NOW + 60)) as facts:
-        facts.add(0, tuple(leaf_of(NAMED, at).to_bytes() for at in (NOW - 99, NOW, 1, 2 * NOW, NOW, NOW + 99)))
+    with closing(AuditFacts(tmp_path, NOW - 60, NOW + 60)) as facts:
+        facts.add(0, tuple(ledger_entry_of(NAMED, at).to_bytes() for at in (NOW - 99, NOW, 1, 2 * NOW, NOW, NOW + 99)))
         facts.separate(FIRST.quorum_of(), ())
         assert [each.index for each in facts.leaves(["change"])] == [1, 2, 3, 4]
         assert {each.time for each in facts.rows("change", 9)} == {NOW}

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_custodian.keys.data_epochs import DataEpochs
+from keyquorum_custodian.keys.data_epochs import DataEpochFinder
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from tests.support.agents import describe
@@ -76,7 +76,7 @@ async def test_only_a_living_epoch_of_other_custodians_needs_no_seeds(scene, gro
     assert (later.in_use(header(2)).epoch, later.in_use(header(2)).indices) == (2, ())
     refused(Reason.EPOCH, later.in_use, header(2, "job"))
     refused(Reason.EPOCH, later.in_use, header(4))
-    member = DataEpochs("is-1", node.epochs, node.restore_state, node.changes, node.sources)
+    member = DataEpochFinder("is-1", node.epochs, node.restore_state, node.changes, node.sources)
     refused(Reason.EPOCH, member.in_use, header(2))
     async with connect(scene) as alice:
         await alice.data_remove("d")

@@ -117,8 +117,14 @@ async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monke
     ci = replace(team.delegations[0], actions=(RESULTS,), fingerprint="", issuer="ci", claims={"sub": "repo:a/b"})
     team.delegations, known = [ci], running.server.withdrawals
     monkeypatch.setattr(delegates, "_dates_of", lambda certificate: (0, 1))
-    listed = delegates.Delegates(known.teams, running.config, running.server.trust, known.check_standing, time.time)
-    call = guard.Peer("demo", WORKLOAD, delegates._tls_name("alice", ci)), "alice", "/keyquorum.v1.Jobs/Watch"
+    listed = delegates.DelegateAccess(
+        known.teams, running.config, running.server.trust, known.check_standing, time.time
+    )
+    call = (
+        guard.AuthenticatedPeer("demo", WORKLOAD, delegates._tls_name("alice", ci)),
+        "alice",
+        "/keyquorum.v1.Jobs/Watch",
+    )
     assert (await Acting(known.heirs, listed)(*call, is_open=True)).delegation == ci
     with pytest.raises(RefusedError, match="token has expired"):
         await Acting(known.heirs, listed)(*call)
@@ -129,7 +135,7 @@ async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(runn
     held = running.caller("owner", "bob").jobs.Watch(jobs.WatchRequest(job_id=job), metadata=FOR_ALICE)
     await held.read()
     silent = AsyncMock(side_effect=UnavailableError(Reason.NO_QUORUM, "no quorum"))
-    monkeypatch.setattr(delegates.Delegates, "acting", silent)
+    monkeypatch.setattr(delegates.DelegateAccess, "acting", silent)
     await asyncio.sleep(0.1)
     await alice.jobs.Cancel(jobs.CancelJobRequest(job_id=job))
     assert (await refusal(held.read())).retry_after == 1
@@ -138,7 +144,7 @@ async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(runn
 @pytest.mark.quick
 @pytest.mark.parametrize(("takes", "expected"), [(0, list(range(1, 61))), (5, [1, 36])])
 async def test_a_slow_check_of_a_stream_is_repeated_less_often(monkeypatch, takes, expected):
-    peer, clock, checks = guard.Peer("demo", "owner", "bob"), Mock(), []
+    peer, clock, checks = guard.AuthenticatedPeer("demo", "owner", "bob"), Mock(), []
     clock.monotonic.return_value = 0
 
     async def acting(*_, **__):
@@ -149,7 +155,7 @@ async def test_a_slow_check_of_a_stream_is_repeated_less_often(monkeypatch, take
     monkeypatch.setattr(guard, "time", clock)
     for name in ("_certified", "peer_of"):
         monkeypatch.setattr(guard, name, lambda context: peer)
-    check = guard.Guard._repeated_check(Mock(_acting=acting), "Watch", Mock(invocation_metadata=tuple))
+    check = guard.RpcGuard._repeated_check(Mock(_acting=acting), "Watch", Mock(invocation_metadata=tuple))
     while clock.monotonic() < 60:
         clock.monotonic.return_value += 1
         await check()

@@ -10,7 +10,7 @@ from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.server.calls.release_stream import Answering
-from keyquorum_runtime.rpc.guard import Guard
+from keyquorum_runtime.rpc.guard import RpcGuard
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.client_world import job_folder
 from tests.support.keys.invented_epochs import worker_of
@@ -27,7 +27,7 @@ async def nothing(request, context):
 async def server(scene, monkeypatch):
     """The coordinator. In two methods, the custodian that is reached first sends no message."""
     await scene.generate("new")
-    real, liars = Guard.intercept_service, []
+    real, liars = RpcGuard.intercept_service, []
 
     async def intercept(self, continuation, details):
         if details.method.endswith(("/ListClassifications", "/GetCertificate")):
@@ -37,7 +37,7 @@ async def server(scene, monkeypatch):
             await asyncio.sleep(0.1)
         return await real(self, continuation, details)
 
-    monkeypatch.setattr(Guard, "intercept_service", intercept)
+    monkeypatch.setattr(RpcGuard, "intercept_service", intercept)
     return scene.running.server
 
 

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
-from keyquorum_coordinator.jobs.dispatching.matching import Machine
-from keyquorum_coordinator.jobs.dispatching.workers import Workers
+from keyquorum_coordinator.jobs.dispatching.matching import WorkerMachine
+from keyquorum_coordinator.jobs.dispatching.workers import WorkerRegistry
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_gpu_worker.environment.provider import ALWAYS
@@ -42,12 +42,12 @@ async def test_the_worker_soon_gets_the_job_again(scene, tmp_path, monkeypatch, 
         await worker.close()
     assert dispatcher.workers.hear("gpu-1").machine.region != "us"
     monkeypatch.setattr(dispatcher, "_clock", lambda: time.time() + 6)
-    assert (await dispatcher.claim("gpu-1", Machine(features=ALWAYS), 1)).job_id == job.id
+    assert (await dispatcher.claim("gpu-1", WorkerMachine(features=ALWAYS), 1)).job_id == job.id
 
 
 def test_jobs_that_come_back_together_are_one_fault():
     now = 0
-    workers = Workers(lambda: now)
+    workers = WorkerRegistry(lambda: now)
     assert [workers.blame("gpu-1", DENIED).until for _ in range(8)] == [5] * 8
     now = 5
     assert workers.blame("gpu-1", DENIED).until == 20
@@ -55,7 +55,7 @@ def test_jobs_that_come_back_together_are_one_fault():
 
 def test_repeated_refusals_of_a_few_make_the_pause_longer():
     now, pauses = 0, []
-    workers = Workers(lambda: now)
+    workers = WorkerRegistry(lambda: now)
     for _ in range(7):
         for job in ("a", "b"):
             workers.part("gpu-1", job, DENIED, is_certain=False)

@@ -13,7 +13,7 @@ from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.datasets.deletion import DATA_SET, Deletion
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.request import Mailbox
-from keyquorum_core.datasets.review import Decision
+from keyquorum_core.datasets.review import ReviewDecision
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import data_store_pb2 as pb
@@ -109,7 +109,9 @@ async def test_a_decision_counts_only_for_its_own_result(scene, monkeypatch):
     monkeypatch.setattr(scene.running.server.job_requests.artifacts, "state", result)
 
     def approve(subject):
-        return stub.Decide(ReviewDocument(id="a" * 26, envelope=Decision(subject, "alice", "bob", True).sign(alice)))
+        return stub.Decide(
+            ReviewDocument(id="a" * 26, envelope=ReviewDecision(subject, "alice", "bob", True).sign(alice))
+        )
 
     await approve("0" * 64)
     assert (await refusal(approve("1" * 64))).reason is Reason.SIGNATURE_MISSING

@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum.cluster.warned import collecting_warnings
 from keyquorum.console.key_orders import KeyOrders
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
@@ -93,7 +93,7 @@ async def test_a_revoked_identity_gets_no_share_of_a_held_result(owners, monkeyp
 @pytest.mark.parametrize("data", ["cohort", FIRST], ids=["name", "digest"])
 def test_a_refusal_says_that_a_stale_quorum_can_hide_its_grant(coordinator, monkeypatch, caplog, data):
     committee, (ahead, *stale) = coordinator.committee, coordinator.names
-    monkeypatch.setattr(Listing, "of", AsyncMock(return_value=coordinator.listing()))
+    monkeypatch.setattr(DataSetChanges, "of", AsyncMock(return_value=coordinator.listing()))
     methods, request = ReviewMethods(Mock()), Mock(data=data, sender="bob", issued_at=START)
     asyncio.run(methods._require_no_grant(request))
     assert not warnings(caplog)

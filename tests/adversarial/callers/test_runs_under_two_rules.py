@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies.destroy import Destroying
+from keyquorum_coordinator.ceremonies.destroy import DestroyDriver
 from keyquorum_coordinator.data import kept_headers
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.storage.database import CeremonyRow
@@ -79,7 +79,7 @@ async def test_a_deleted_job_keeps_no_header(scene, tmp_path):
 
 async def test_an_erasure_without_one_receipt_ends_no_job(scene, tmp_path, scratch, monkeypatch):
     job = await job_before_a_rewrap(scene, tmp_path)
-    receipt, erased = Destroying._receipt, asyncio.Barrier(3)
+    receipt, erased = DestroyDriver._receipt, asyncio.Barrier(3)
 
     async def denied(self, link, request):
         answer = await receipt(self, link, request)
@@ -88,7 +88,7 @@ async def test_an_erasure_without_one_receipt_ends_no_job(scene, tmp_path, scrat
             raise RefusedError(Reason.NOT_FOUND, "no such ceremony")
         return answer
 
-    monkeypatch.setattr(Destroying, "_receipt", denied)
+    monkeypatch.setattr(DestroyDriver, "_receipt", denied)
     async with connect(scene) as alice:
         with pytest.raises(KeyquorumError, match="receipts are missing"):
             await approved(scene, alice.key_destroy("key-1", 1))

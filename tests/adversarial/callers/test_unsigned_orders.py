@@ -5,7 +5,7 @@ import pytest
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.scenes.ceremony_scene import refusal
@@ -19,10 +19,10 @@ async def test_it_erases_no_epoch_that_a_job_needs(scene):
     server = scene.running.server
     await scene.generate("k1", policy=KeyPolicy(retain_seconds=0))
     await server.job_requests.jobs.submit(new_job())
-    await scene.run(await scene.plan(Kind.ROTATE, "k1"))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE, "k1"))
     await server.tending.look()
     assert (await server.ceremonies.key("k1", 1)).state == "retired"
-    error = await refusal(scene.run(await scene.plan(Kind.DESTROY, "k1", 1, ordered_by=OrderedBy.POLICY)))
+    error = await refusal(scene.run(await scene.plan(CeremonyKind.DESTROY, "k1", 1, ordered_by=OrderedBy.POLICY)))
     assert error.reason is Reason.KEY_STATE
     assert (await server.ceremonies.key("k1", 1)).state == "retired"
 
@@ -47,11 +47,11 @@ async def test_nor_one_that_the_schedule_keeps_without_a_registration(scene, tmp
     server = scene.running.server
     await scene.generate("k1", policy=KeyPolicy(retain_seconds=0))
     await store(scene, tmp_path)
-    await scene.run(await scene.plan(Kind.ROTATE, "k1"))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE, "k1"))
     await server.tending.look()
     assert (await server.ceremonies.key("k1", 1)).state == "retired"
-    error = await refusal(scene.run(await scene.plan(Kind.DESTROY, "k1", 1, ordered_by=OrderedBy.POLICY)))
+    error = await refusal(scene.run(await scene.plan(CeremonyKind.DESTROY, "k1", 1, ordered_by=OrderedBy.POLICY)))
     assert error.reason is Reason.KEY_STATE
     claims_canary = {"ordered_by": OrderedBy.POLICY, "policy": KeyPolicy(retain_seconds=0, canary=True)}
-    error = await refusal(scene.run(await scene.plan(Kind.DESTROY, "k1", 1, **claims_canary)))
+    error = await refusal(scene.run(await scene.plan(CeremonyKind.DESTROY, "k1", 1, **claims_canary)))
     assert "still need" in error.message

@@ -4,11 +4,11 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind, State
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.requests import AdminRequests
 from tests.support.ceremonies import Destroy, Make, Rebuild, approve, refused
 from tests.support.keys.epochs import DAY, committee, epochs, five
 from tests.support.scenes import transitions
@@ -53,7 +53,7 @@ def test_a_ceremony_with_the_same_id_does_not_stop_a_repair(five):
     Rebuild(five, "key-1", 2, "ch-1", **UNSIGNED).restore()
     assert on_disk(five, "ch-1", make) == set(five.quorum.indices_of("ch-1"))
     refused(Reason.STATE, store.replace_parts_by_seeds, row, {99: bytes(32)})
-    refused(Reason.STATE, store.move_ceremony, make.id, State.SHARED, 0)
+    refused(Reason.STATE, store.move_ceremony, make.id, CeremonyState.SHARED, 0)
 
 
 @pytest.mark.sampled(1)
@@ -61,7 +61,7 @@ def test_a_ceremony_with_the_same_id_does_not_stop_a_repair(five):
 def test_a_ceremony_does_not_decide_another_request_with_its_id(committee, decision):
     node = committee.nodes["ch-1"]
     approvals = node.ceremonies.approvals
-    requests = Requests(node.keystore, approvals, "continuation")
+    requests = AdminRequests(node.keystore, approvals, "continuation")
     requests.approved(["a log"], [])
     borrowed = requests.open
     if decision == "cancelled afterwards":
@@ -104,7 +104,7 @@ def test_a_late_decision_spares_the_seeds_of_the_next_epoch(committee, retain, d
         show(c, names=c.ids[1:])
 
     decide_without_telling_ch1(Make.rotate(c, "key-1", policy=KeyPolicy(retain_seconds=retain)).confirm().certificate)
-    fresh = Make.rotate(c, "key-1", kind=Kind.GENERATE)
+    fresh = Make.rotate(c, "key-1", kind=CeremonyKind.GENERATE)
     for name in c.ids:
         approve(c, name, fresh.envelope)
     decide_without_telling_ch1(fresh.confirm().certificate)

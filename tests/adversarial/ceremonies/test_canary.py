@@ -18,7 +18,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_custodian.backup.create import write_epoch
 from keyquorum_custodian.drills.faults import MAX_SECONDS, FaultKind, faults_of
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support import policies
 from tests.support.ceremonies import Destroy, Make, Rebuild
@@ -38,7 +38,7 @@ def scene(tmp_path: Path) -> Iterator[CanaryScene]:
 
 
 @pytest.fixture
-def node(scene: CanaryScene) -> Node:
+def node(scene: CanaryScene) -> CustodianNode:
     return scene.committee.nodes[LIAR]
 
 
@@ -49,7 +49,7 @@ def refusal(reason: Reason, call: Callable[..., Any], *arguments: Any, **named: 
     return caught.value
 
 
-def inject(node: Node, kind: str, key_id: str = CANARY, **changes: Any) -> Any:
+def inject(node: CustodianNode, kind: str, key_id: str = CANARY, **changes: Any) -> Any:
     arguments: dict[str, Any] = {"seconds": 60, "delay_ms": 250 if kind == "slow" else 0, **changes}
     if kind == "split-view":
         arguments.setdefault("log_key", LogSigner.generate("drill/log").keys.encode())
@@ -58,7 +58,9 @@ def inject(node: Node, kind: str, key_id: str = CANARY, **changes: Any) -> Any:
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", list(FaultKind))
-def test_no_fault_is_injected_for_a_key_that_is_not_a_canary(scene: CanaryScene, node: Node, kind: str) -> None:
+def test_no_fault_is_injected_for_a_key_that_is_not_a_canary(
+    scene: CanaryScene, node: CustodianNode, kind: str
+) -> None:
     before = [(held.key_id, held.epoch, held.indices) for held in node.epochs.all()]
     error = refusal(Reason.CANARY, inject, node, kind, REAL)
     assert "is not a canary key" in error.message
@@ -69,7 +71,9 @@ def test_no_fault_is_injected_for_a_key_that_is_not_a_canary(scene: CanaryScene,
 
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", list(FaultKind))
-def test_no_fault_of_the_canary_changes_what_any_other_key_gives(scene: CanaryScene, node: Node, kind: str) -> None:
+def test_no_fault_of_the_canary_changes_what_any_other_key_gives(
+    scene: CanaryScene, node: CustodianNode, kind: str
+) -> None:
     request = scene.request(REAL)
     expected, _ = scene.release(request, REAL)
     inject(node, kind)
@@ -78,7 +82,7 @@ def test_no_fault_of_the_canary_changes_what_any_other_key_gives(scene: CanarySc
     assert node.witness.open_alarms == ()
 
 
-def test_a_liar_is_caught_named_and_true_again_when_the_fault_ends(scene: CanaryScene, node: Node) -> None:
+def test_a_liar_is_caught_named_and_true_again_when_the_fault_ends(scene: CanaryScene, node: CustodianNode) -> None:
     request = scene.request()
     expected, _ = scene.release(request)
     inject(node, "lying")
@@ -92,7 +96,7 @@ def test_a_liar_is_caught_named_and_true_again_when_the_fault_ends(scene: Canary
     assert scene.release(scene.request())[0].blamed == ()
 
 
-def test_a_liar_stops_a_ceremony_by_name_and_leaves_nothing_behind(scene: CanaryScene, node: Node) -> None:
+def test_a_liar_stops_a_ceremony_by_name_and_leaves_nothing_behind(scene: CanaryScene, node: CustodianNode) -> None:
     request = scene.request()
     expected, _ = scene.release(request)
     inject(node, "lying")
@@ -110,7 +114,7 @@ def test_a_liar_stops_a_ceremony_by_name_and_leaves_nothing_behind(scene: Canary
 
 
 def test_what_was_lost_is_repaired_and_an_injection_repeated_loses_nothing_older(
-    scene: CanaryScene, node: Node
+    scene: CanaryScene, node: CustodianNode
 ) -> None:
     make = Make.rotate(scene.committee, CANARY)
     make.activate()
@@ -130,7 +134,7 @@ def test_what_was_lost_is_repaired_and_an_injection_repeated_loses_nothing_older
     assert (found.key.root, found.blamed, refusals) == (expected.key.root, (), {})
 
 
-def test_a_backup_restores_the_same_seeds(scene: CanaryScene, node: Node) -> None:
+def test_a_backup_restores_the_same_seeds(scene: CanaryScene, node: CustodianNode) -> None:
     request = scene.request()
     expected, _ = scene.release(request)
     assert inject(node, "restored").seeds == 6
@@ -140,7 +144,7 @@ def test_a_backup_restores_the_same_seeds(scene: CanaryScene, node: Node) -> Non
 
 
 def test_what_is_restored_is_one_epoch_in_a_real_backup_s_form_and_nothing_is_erased_that_it_lacks(
-    scene: CanaryScene, node: Node, monkeypatch: pytest.MonkeyPatch
+    scene: CanaryScene, node: CustodianNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     written: list[bytes] = []
 
@@ -179,7 +183,7 @@ def test_what_is_restored_is_one_epoch_in_a_real_backup_s_form_and_nothing_is_er
 
 
 def test_a_split_view_of_a_drill_s_log_stops_the_canary_only_and_ends_with_the_fault(
-    scene: CanaryScene, node: Node
+    scene: CanaryScene, node: CustodianNode
 ) -> None:
     signer = LogSigner.generate("drill/log")
     log = MemoryLog(signer, scene.clock)
@@ -202,7 +206,7 @@ def test_a_split_view_of_a_drill_s_log_stops_the_canary_only_and_ends_with_the_f
     assert scene.release(canary)[1] == {}
 
 
-def test_a_drill_never_forks_the_cluster_s_own_log(scene: CanaryScene, node: Node) -> None:
+def test_a_drill_never_forks_the_cluster_s_own_log(scene: CanaryScene, node: CustodianNode) -> None:
     real = scene.committee.roster.log_key
     assert real is not None
     same_name = LogSigner.generate(real.origin).keys.encode()
@@ -214,7 +218,9 @@ def test_a_drill_never_forks_the_cluster_s_own_log(scene: CanaryScene, node: Nod
     assert not node.canary.any or faults_of(node).of(CANARY).witness.open_alarms == ()  # type: ignore[union-attr]
 
 
-def test_faults_are_bounded_in_time_and_number_and_belong_to_their_drill(scene: CanaryScene, node: Node) -> None:
+def test_faults_are_bounded_in_time_and_number_and_belong_to_their_drill(
+    scene: CanaryScene, node: CustodianNode
+) -> None:
     for changes in (
         {"seconds": 0},
         {"seconds": MAX_SECONDS + 1},
@@ -237,7 +243,7 @@ def test_faults_are_bounded_in_time_and_number_and_belong_to_their_drill(scene: 
     assert faults_of(node).of(CANARY) is fault
 
 
-def test_faults_end_with_the_process(scene: CanaryScene, node: Node) -> None:
+def test_faults_end_with_the_process(scene: CanaryScene, node: CustodianNode) -> None:
     inject(node, "lying")
     scene.committee.nodes.pop(LIAR).close()
     again = scene.committee.open(LIAR)
@@ -283,7 +289,9 @@ def test_drills_rotate_and_destroy_without_waiting_and_nothing_else_may(scene: C
         refusal(Reason.STATE, in_use.propose_one, name)
 
 
-def test_a_canary_s_leaf_over_another_key_s_manifest_is_refused_like_any_other(scene: CanaryScene, node: Node) -> None:
+def test_a_canary_s_leaf_over_another_key_s_manifest_is_refused_like_any_other(
+    scene: CanaryScene, node: CustodianNode
+) -> None:
     """The fault that withholds answers looks at the leaf. The release looks at the manifest that the owner signed."""
     inject(node, "silent")
     request = scene.request(REAL)
@@ -295,7 +303,7 @@ def test_a_canary_s_leaf_over_another_key_s_manifest_is_refused_like_any_other(s
     ("condition", "refused"), [("resource.regions.isEmpty()", [REAL]), ('resource.owner != "drill"', [CANARY])]
 )
 def test_only_a_drill_s_job_is_judged_like_a_key_request(
-    scene: CanaryScene, node: Node, condition: str, refused: list[str]
+    scene: CanaryScene, node: CustodianNode, condition: str, refused: list[str]
 ) -> None:
     text = f'@id("own") permit (principal, action == Action::"release", resource) when {{ {condition} }};'
     signers = [scene.committee.operator.identity]

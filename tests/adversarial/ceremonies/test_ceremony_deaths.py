@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from keyquorum_core.ceremony.parts import SealedPart
-from keyquorum_core.ceremony.states import MOVES, Kind, State
+from keyquorum_core.ceremony.states import MOVES, CeremonyKind, CeremonyState
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_custodian.ceremonies.make import Shared
+from keyquorum_custodian.ceremonies.make import ShareStepAnswer
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import change_roster, found_committee
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived_by_holders, free_epoch, leave_behind
@@ -50,7 +50,7 @@ class SturdyMake(Make):
     def propose_one(self, name: str) -> bytes:
         return survive(self.committee, name, lambda: super(SturdyMake, self).propose_one(name))
 
-    def share_one(self, name: str) -> Shared:
+    def share_one(self, name: str) -> ShareStepAnswer:
         return survive(self.committee, name, lambda: super(SturdyMake, self).share_one(name))
 
     def deliver_one(self, name: str) -> bytes:
@@ -143,7 +143,7 @@ class Rotates(Case):
 
 
 class Repairs(Case):
-    kind = Kind.REPAIR
+    kind = CeremonyKind.REPAIR
 
     def prepare(self, committee: Committee) -> None:
         committee.generate()
@@ -159,12 +159,15 @@ class Repairs(Case):
         return []
 
     def parts(self, committee: Committee) -> dict[str, list[str]]:
-        givers = [name for name in committee.ids if name != LOST]
-        return {"the one rebuilt": [LOST], "a co-holder": ["is-1", *(name for name in givers if name != "is-1")]}
+        previous_owners = [name for name in committee.ids if name != LOST]
+        return {
+            "the one rebuilt": [LOST],
+            "a co-holder": ["is-1", *(name for name in previous_owners if name != "is-1")],
+        }
 
 
 class Replaces(Repairs):
-    kind = Kind.REPLACE
+    kind = CeremonyKind.REPLACE
 
     def prepare(self, committee: Committee) -> None:
         committee.generate()
@@ -321,7 +324,7 @@ def test_killed_at_any_write_before_it_is_binding_it_can_be_given_up(
         monkeypatch.undo()
         for node in committee.nodes.values():
             for row in node.keystore.ceremonies():
-                if State.CANCELLED in MOVES[row.kind][row.state]:
+                if CeremonyState.CANCELLED in MOVES[row.kind][row.state]:
                     node.ceremonies.cancel(row.ceremony_id)
         assert derived_by_holders(committee, 1) == before
         assert committee.open("ch-1").epochs.active("key-1", 2).indices

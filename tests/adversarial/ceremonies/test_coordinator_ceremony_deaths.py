@@ -19,7 +19,7 @@ from sqlalchemy import select
 
 from keyquorum_coordinator.ceremonies import driver, make
 from keyquorum_coordinator.storage.database import CeremonyRow, Database, KeyRow, OutboxRow, StaleRow
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from tests.support.bed.ceremonies import ceremony_engine
 from tests.support.bed.committee import commit_roster, found_committee
 from tests.support.ceremonies import derived_by_holders
@@ -42,7 +42,7 @@ class Case:
     certificate.
     """
 
-    kind: Kind
+    kind: CeremonyKind
     writes: int
     calls: tuple[int, ...]
     custodians: tuple[tuple[str, str], ...] = THREE
@@ -56,11 +56,11 @@ FOUR = (*THREE, ("se-1", "SE"))
 CASES = {
     each.kind: each
     for each in (
-        Case(Kind.GENERATE, 1 + 5, (3, 3, 3, 3, 3)),
-        Case(Kind.ROTATE, 1 + 2, (2, 2, 2, 2, 2), custodians=TWO, long_step=3600),
-        Case(Kind.REPAIR, 1 + 3, (3, 3, 1, 2, 1)),
-        Case(Kind.REPLACE, 1 + 4 * 2 + 3, (4, 4 * 2, 1, 3, 1), custodians=FOUR),
-        Case(Kind.DESTROY, 1 + 2, (3, 3)),
+        Case(CeremonyKind.GENERATE, 1 + 5, (3, 3, 3, 3, 3)),
+        Case(CeremonyKind.ROTATE, 1 + 2, (2, 2, 2, 2, 2), custodians=TWO, long_step=3600),
+        Case(CeremonyKind.REPAIR, 1 + 3, (3, 3, 1, 2, 1)),
+        Case(CeremonyKind.REPLACE, 1 + 4 * 2 + 3, (4, 4 * 2, 1, 3, 1), custodians=FOUR),
+        Case(CeremonyKind.DESTROY, 1 + 2, (3, 3)),
     )
 }
 
@@ -189,7 +189,7 @@ async def test_killed_at_any_call_of_any_ceremony_a_coordinator_finishes_it(
         await dies_and_is_started_again(tmp_path / f"{number}", case, template, die)
 
 
-def check(database: Database, committee: Committee, what: Kind) -> None:
+def check(database: Database, committee: Committee, what: CeremonyKind) -> None:
     with_rows = database.run_read(
         lambda session: (
             [row.step for row in session.scalars(select(CeremonyRow))],

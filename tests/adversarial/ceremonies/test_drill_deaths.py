@@ -20,7 +20,7 @@ from pathlib import Path
 import grpc.aio
 import pytest
 
-from keyquorum_core.ceremony.states import Step
+from keyquorum_core.ceremony.states import CeremonyStep
 from keyquorum_core.drill_report import KINDS, DrillOutcome, DrillReport
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -134,7 +134,7 @@ class Deaths:
             self.left = ""
             return True
         ceremonies = await operator.keys.ListCeremonies(coordinator_pb2.ListCeremoniesRequest(key_id=CANARY))
-        if any(each.step not in (Step.DONE, Step.CANCELLED) for each in ceremonies.ceremonies):
+        if any(each.step not in (CeremonyStep.DONE, CeremonyStep.CANCELLED) for each in ceremonies.ceremonies):
             return False
         newest = {node.epochs.newest(CANARY) for node in nodes}
         return (

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.admin.operators import revocations
-from keyquorum.admin.operators.drills import Drills
+from keyquorum.admin.operators.drills import DrillClient
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -26,14 +26,16 @@ pytestmark = pytest.mark.slow
 def test_drills_bring_back_no_lifted_revocation(coordinator, monkeypatch, hides_lift_first):
     """Without statements, a drill builds on an old list. Its lists are void, but have the highest versions."""
     committee = coordinator.committee
-    monkeypatch.setattr(revocations, "Changes", lambda *_: coordinator)
+    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: coordinator)
     identity = SimpleNamespace(fingerprint=SECOND)
     profile = SimpleNamespace(roster=committee.roster, cluster=committee.cluster, drill_identity=lambda: identity)
 
     def drill(shown, *, stated):
         coordinator.names = list(committee.ids) if stated else []
         connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=shown)))
-        documents = asyncio.run(Drills(connection, profile, [committee.operator]).documents(int(committee.clock())))
+        documents = asyncio.run(
+            DrillClient(connection, profile, [committee.operator]).documents(int(committee.clock()))
+        )
         for each in documents if stated else ():
             enter(committee, each)
         return documents[-1]

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.drills import ceremonial, defences, engine, store
-from keyquorum_coordinator.drills.engine import Drills
+from keyquorum_coordinator.drills.engine import DrillEngine
 from keyquorum_coordinator.drills.rehearsal import Order, Rehearsal
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_core.drill_report import KINDS, DrillOutcome, DrillReport
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.decide.records import cannot_give
@@ -59,10 +59,10 @@ SABOTAGE: dict[str, tuple[object, str, object]] = {
     "lying-custodian": (Rehearsal, "inject", no_fault),
     "repair": (Rehearsal, "inject", no_fault),
     "restore": (Rehearsal, "inject", no_fault),
-    "revocation": (Withdrawals, "accept", nothing),
+    "revocation": (RevocationsInForce, "accept", nothing),
     "forged-evidence": (defences._Forger, "forgeries", as_the_owner),
     "split-view": (Rehearsal, "inject", no_fault),
-    "coordinator-loss": (Ceremonies, "resume", nothing),
+    "coordinator-loss": (CeremonyManager, "resume", nothing),
 }
 
 
@@ -150,8 +150,8 @@ async def test_only_a_dead_coordinator_s_drill_is_undone_by_another(
     """Two coordinators over one database: one runs drills, the other comes up meanwhile, and looks."""
     monkeypatch.setattr(engine, "_BEAT", 0.05)
     circumstances, server = scene.drills._with, scene.running.server
-    other = Drills(circumstances)
-    ceremonies = Ceremonies(server.database, server.fanout, changes=server.changes, spared=server._drilled)
+    other = DrillEngine(circumstances)
+    ceremonies = CeremonyManager(server.database, server.fanout, changes=server.changes, spared=server._drilled)
     for kind in ("slow-custodian", "coordinator-loss"):
         async for event in scene.drills.run(Order(secrets.token_hex(16), kind, CANARY)):
             assert await other.resume() == 0
@@ -164,7 +164,7 @@ async def test_only_a_dead_coordinator_s_drill_is_undone_by_another(
     async for event in events:
         if event.moment.step == "inject":
             break
-    late = Drills(dataclasses.replace(circumstances, clock=lambda: time.time() + 10 * store.LEASE_SECONDS))
+    late = DrillEngine(dataclasses.replace(circumstances, clock=lambda: time.time() + 10 * store.LEASE_SECONDS))
     assert await late.resume() == 1
     with pytest.raises(KeyquorumError) as caught:
         async for _ in events:

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_core.ceremony.parts import shared_indices
 from keyquorum_core.ceremony.rebuild import Gift
-from keyquorum_core.ceremony.states import MAKING, PHASES, REBUILDING, Kind, State, Step
+from keyquorum_core.ceremony.states import MAKING, PHASES, REBUILDING, CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.ceremony.states import phase as phase_of
 from keyquorum_core.changes.epochs import erasure_of
 from keyquorum_core.crypto.signing import MAX_ENVELOPE
@@ -36,10 +36,10 @@ from tests.support.scenes.ceremony_kinds import LOST, STAGES, Ordered, coordinat
 pytestmark = pytest.mark.slow
 
 WHERE_FOUND = {
-    Step.PROPOSE: ("propose", "give"),
-    Step.SHARE: ("share", "deliver"),
-    Step.DELIVER: ("deliver", "confirm"),
-    Step.GIVE: ("give", "restore"),
+    CeremonyStep.PROPOSE: ("propose", "give"),
+    CeremonyStep.SHARE: ("share", "deliver"),
+    CeremonyStep.DELIVER: ("deliver", "confirm"),
+    CeremonyStep.GIVE: ("give", "restore"),
 }
 """A lie is detected in its own step, or in the step where other custodians use it."""
 FOUR = (*THREE, ("se-1", "SE"))
@@ -47,12 +47,12 @@ FOUR = (*THREE, ("se-1", "SE"))
 
 
 @pytest.fixture(scope="module")
-def templates(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Kind], Committee]:
-    made: dict[Kind, Committee] = {}
+def templates(tmp_path_factory: pytest.TempPathFactory) -> Callable[[CeremonyKind], Committee]:
+    made: dict[CeremonyKind, Committee] = {}
 
-    def template(kind: Kind) -> Committee:
+    def template(kind: CeremonyKind) -> Committee:
         if kind not in made:
-            members = FOUR if kind is Kind.ROTATE else THREE
+            members = FOUR if kind is CeremonyKind.ROTATE else THREE
             made[kind] = found_committee(tmp_path_factory.mktemp(str(kind)), members, {"at_least": 2})
             STAGES[kind].prepare(made[kind])
             commit_roster(made[kind])
@@ -83,7 +83,7 @@ class Scene:
     committee: Committee
     database: MortalDatabase
 
-    def ceremonies(self, twin: Twin | None = None) -> Ceremonies:
+    def ceremonies(self, twin: Twin | None = None) -> CeremonyManager:
         return ceremony_engine(self.committee, self.database, DirectFanout(self.committee, links_with(twin)))
 
 
@@ -111,8 +111,10 @@ async def scenes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
 
 @pytest.mark.quick
 def test_there_is_a_lie_of_every_kind_in_every_phase_of_every_ceremony_or_a_reason_why_not() -> None:
-    assert {(phase.kind, phase.step) for phase in LIES} == {(kind, each.step) for kind in Kind for each in PHASES[kind]}
-    both = [phase for phase in LIES if phase.kind in REBUILDING and phase.step is Step.PROPOSE]
+    assert {(phase.kind, phase.step) for phase in LIES} == {
+        (kind, each.step) for kind in CeremonyKind for each in PHASES[kind]
+    }
+    both = [phase for phase in LIES if phase.kind in REBUILDING and phase.step is CeremonyStep.PROPOSE]
     assert sorted(phase.target for phase in both) == [False, False, True, True]
     for phase, lies in LIES.items():
         assert lies.keys() | IMPOSSIBLE[phase].keys() == set(Behaviour), phase
@@ -126,19 +128,21 @@ def goes_on(phase: Phase, behaviour: Behaviour) -> bool:
     A rotation can do without a silent custodian, and any new epoch can once its certificate is complete.
     """
     unheard = behaviour in (Behaviour.SILENT, Behaviour.LATE)
-    return phase.step is Step.ACTIVATE or (phase.kind is Kind.ROTATE and phase.step is Step.PROPOSE and unheard)
+    return phase.step is CeremonyStep.ACTIVATE or (
+        phase.kind is CeremonyKind.ROTATE and phase.step is CeremonyStep.PROPOSE and unheard
+    )
 
 
 def binds(phase: Phase, behaviour: Behaviour) -> bool:
     """Whether the ceremony changes any state."""
-    return goes_on(phase, behaviour) or phase.step in (Step.RESTORE, Step.ERASE)
+    return goes_on(phase, behaviour) or phase.step in (CeremonyStep.RESTORE, CeremonyStep.ERASE)
 
 
 @pytest.mark.quick
 @pytest.mark.sampled(5)
 @pytest.mark.parametrize("phase", list(LIES), ids=str)
 async def test_a_custodian_that_lies_is_named_with_the_step_and_harms_nothing(
-    templates: Callable[[Kind], Committee], scenes: Callable[[Committee], Scene], phase: Phase
+    templates: Callable[[CeremonyKind], Committee], scenes: Callable[[Committee], Scene], phase: Phase
 ) -> None:
     """One lie after another, as long as they change nothing; then an honest ceremony succeeds."""
     scene, spoilt, ended = scenes(templates(phase.kind)), False, None
@@ -174,8 +178,8 @@ async def check_lie(scene: Scene, phase: Phase, behaviour: Behaviour, lie: Lie) 
         record = next(each for each in await lied.records() if each.ceremony_id == ordered.plan.ceremony_id)
         assert record.error is not None
         assert (record.error.message, record.error.details) == (caught.value.message, caught.value.details)
-        assert record.step == ("erase" if phase.step is Step.ERASE else "cancelled")
-        if phase.step is not Step.ERASE:
+        assert record.step == ("erase" if phase.step is CeremonyStep.ERASE else "cancelled")
+        if phase.step is not CeremonyStep.ERASE:
             check_given_up(committee, ordered)
     assert {epoch: derived_by_holders(committee, epoch) for epoch in before} == before
     return ordered
@@ -193,7 +197,7 @@ def check_made_by_the_rest(committee: Committee, ordered: Ordered, phase: Phase)
     honest = [name for name in committee.ids if name != phase.liar]
     assert all(committee.open(name).epochs.active(plan.key_id, plan.epoch) for name in honest)
     made = derived_by_holders(committee, plan.epoch, plan.key_id)
-    if phase.step is Step.ACTIVATE:  # it is told again, by a party that has the certificate
+    if phase.step is CeremonyStep.ACTIVATE:  # it is told again, by a party that has the certificate
         row = committee.open(VICTIM).keystore.epoch(plan.key_id, plan.epoch)
         assert row is not None
         committee.open(phase.liar).ceremonies.activate(plan.ceremony_id, row.certificate)
@@ -209,9 +213,9 @@ def check_given_up(committee: Committee, ordered: Ordered) -> None:
     for node in committee.nodes.values():
         row = node.keystore.ceremony(plan.ceremony_id)
         if plan.kind in MAKING:
-            assert row is None or row.state is State.CANCELLED
+            assert row is None or row.state is CeremonyState.CANCELLED
             assert node.keystore.epoch(plan.key_id, plan.epoch) is None
-        assert row is None or row.state in (State.CANCELLED, State.GIVEN, State.RESTORED), row
+        assert row is None or row.state in (CeremonyState.CANCELLED, CeremonyState.GIVEN, CeremonyState.RESTORED), row
 
 
 async def check_honest(scene: Scene, phase: Phase, behaviour: Behaviour, lied: Ordered) -> None:
@@ -220,26 +224,26 @@ async def check_honest(scene: Scene, phase: Phase, behaviour: Behaviour, lied: O
     A destruction that has begun continues, and every other kind starts again.
     """
     plan, honest, committee = lied.plan, scene.ceremonies(), scene.committee
-    if phase.step is Step.ERASE:
+    if phase.step is CeremonyStep.ERASE:
         assert (await end_of(honest, lied.envelope)).step == "done"
         assert {node.keystore.epochs("key-1")[0].state for node in committee.nodes.values()} == {"destroyed"}
         return
     again = STAGES[plan.kind].order(committee)
-    if phase.step is Step.RESTORE and behaviour is not Behaviour.SILENT:  # whatever it said, it was rebuilt
+    if phase.step is CeremonyStep.RESTORE and behaviour is not Behaviour.SILENT:  # whatever it said, it was rebuilt
         with pytest.raises(KeyquorumError) as caught:
             await end_of(honest, again.envelope)
         assert caught.value.reason is Reason.EXISTS
     else:
         assert (await end_of(honest, again.envelope)).step == "done"
-    if plan.kind is not Kind.DESTROY:
+    if plan.kind is not CeremonyKind.DESTROY:
         assert derived(committee, again.plan.epoch, plan.key_id)
 
 
 async def test_a_late_custodian_changes_nothing_once_the_others_gave_up(
-    templates: Callable[[Kind], Committee], scenes: Callable[[Committee], Scene]
+    templates: Callable[[CeremonyKind], Committee], scenes: Callable[[Committee], Scene]
 ) -> None:
     """It answers *deliver* after all others have cancelled. Neither they nor the late custodian continue."""
-    committee = scenes(templates(Kind.ROTATE)).committee
+    committee = scenes(templates(CeremonyKind.ROTATE)).committee
     make, others = Make.rotate(committee, "key-1").share(), [name for name in committee.ids if name != LIAR]
     for name in others:
         make.deliver_one(name)
@@ -254,7 +258,7 @@ async def test_a_late_custodian_changes_nothing_once_the_others_gave_up(
 
 # -- co-holders that lie where there are others ------------------------------------------------------------------------
 
-GIVING = Phase(Kind.REPAIR, Step.GIVE)
+GIVING = Phase(CeremonyKind.REPAIR, CeremonyStep.GIVE)
 
 
 def _of_another_epoch(twin: Twin, answer: object) -> object:
@@ -276,7 +280,7 @@ def five(tmp_path_factory: pytest.TempPathFactory) -> Committee:
     """Three of five: every seed of the stale one has two holders among the rest."""
     custodians = ((VICTIM, "CH"), ("de-1", "DE"), (LIAR, "IS"), ("jp-1", "JP"), (LOST, "NO"))
     built = found_committee(tmp_path_factory.mktemp("five"), custodians, {"at_least": 3})
-    STAGES[Kind.REPAIR].prepare(built)
+    STAGES[CeremonyKind.REPAIR].prepare(built)
     built.close()
     return built
 
@@ -312,18 +316,21 @@ def _padded(twin: Twin, answer: pb.GiveResponse) -> object:
     return pb.GiveResponse(statement=answer.statement + b" " * MAX_ENVELOPE, sealed=answer.sealed)
 
 
-OBSTACLES: dict[str, tuple[Step, Lie]] = {
-    "refuses the plan": (Step.PROPOSE, raising(RefusedError(Reason.POLICY, "no"))),
-    "refuses to give": (Step.GIVE, raising(RefusedError(Reason.POLICY, "no"))),
-    "waits for its admin to give": (Step.GIVE, raising(StateError(Reason.APPROVAL, "soon"))),
-    "signs nothing": (Step.GIVE, lambda *_: pb.GiveResponse()),
-    "names another blob": (Step.GIVE, lambda _, answer: pb.GiveResponse(statement=answer.statement, sealed=b"x")),
-    "pads its statement": (Step.GIVE, _padded),
-    "fills the message": (Step.GIVE, _huge),
+OBSTACLES: dict[str, tuple[CeremonyStep, Lie]] = {
+    "refuses the plan": (CeremonyStep.PROPOSE, raising(RefusedError(Reason.POLICY, "no"))),
+    "refuses to give": (CeremonyStep.GIVE, raising(RefusedError(Reason.POLICY, "no"))),
+    "waits for its admin to give": (CeremonyStep.GIVE, raising(StateError(Reason.APPROVAL, "soon"))),
+    "signs nothing": (CeremonyStep.GIVE, lambda *_: pb.GiveResponse()),
+    "names another blob": (
+        CeremonyStep.GIVE,
+        lambda _, answer: pb.GiveResponse(statement=answer.statement, sealed=b"x"),
+    ),
+    "pads its statement": (CeremonyStep.GIVE, _padded),
+    "fills the message": (CeremonyStep.GIVE, _huge),
 }
 
 
-async def rebuilt_despite(scene: Scene, kind: Kind, step: Step, lie: Lie) -> str:
+async def rebuilt_despite(scene: Scene, kind: CeremonyKind, step: CeremonyStep, lie: Lie) -> str:
     """Returns the note for the operator."""
     ordered = STAGES[kind].order(scene.committee)
     twin = Twin(scene.committee, ordered.plan, Phase(kind, step), lie)
@@ -336,7 +343,7 @@ async def rebuilt_despite(scene: Scene, kind: Kind, step: Step, lie: Lie) -> str
 def replaced(five: Committee, tmp_path_factory: pytest.TempPathFactory) -> Committee:
     custodians = tuple((each.id, each.jurisdiction) for each in five.roster.custodians)
     built = found_committee(tmp_path_factory.mktemp("replaced"), custodians, {"at_least": 3})
-    STAGES[Kind.REPLACE].prepare(built)
+    STAGES[CeremonyKind.REPLACE].prepare(built)
     commit_roster(built)
     built.close()
     return built
@@ -346,7 +353,7 @@ def replaced(five: Committee, tmp_path_factory: pytest.TempPathFactory) -> Commi
 @pytest.mark.parametrize("kind", sorted(REBUILDING))
 @pytest.mark.parametrize("what", list(OBSTACLES))
 async def test_one_co_holder_stops_no_rebuild(five, replaced, scenes, what, kind) -> None:
-    scene = scenes(five if kind is Kind.REPAIR else replaced)
+    scene = scenes(five if kind is CeremonyKind.REPAIR else replaced)
     assert LIAR in await rebuilt_despite(scene, kind, *OBSTACLES[what])
     assert not scene.committee.open(LOST).keystore.accusations()
 
@@ -354,13 +361,13 @@ async def test_one_co_holder_stops_no_rebuild(five, replaced, scenes, what, kind
 @pytest.mark.parametrize("error", [StateError, RefusedError], ids=["waits", "rejects"])
 async def test_one_co_holders_admin_stops_no_repair(five, scenes, error) -> None:
     lie = raising(error(Reason.APPROVAL, "my admin"))
-    assert LIAR in await rebuilt_despite(scenes(five), Kind.REPAIR, Step.PROPOSE, lie)
+    assert LIAR in await rebuilt_despite(scenes(five), CeremonyKind.REPAIR, CeremonyStep.PROPOSE, lie)
 
 
 async def test_a_repair_waits_for_an_admin_if_the_other_gifts_are_wrong(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
     monkeypatch.setattr(scene.committee.open(VICTIM).ceremonies.approvals, "automatic", lambda _: False)
-    note = await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, _of_another_epoch)
+    note = await rebuilt_despite(scene, CeremonyKind.REPAIR, CeremonyStep.GIVE, _of_another_epoch)
     assert (LIAR in note, VICTIM in note) == (True, False)
 
 
@@ -370,7 +377,7 @@ async def test_an_admin_that_a_repair_did_not_need_is_no_longer_asked(five, scen
     approvals = scene.committee.open(VICTIM).ceremonies.approvals
     monkeypatch.setattr(approvals, "automatic", lambda _: False)
     monkeypatch.setattr(approvals, "decide", lambda *_, **__: None)
-    assert VICTIM in await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, lambda _, answer: answer)
+    assert VICTIM in await rebuilt_despite(scene, CeremonyKind.REPAIR, CeremonyStep.GIVE, lambda _, answer: answer)
     assert not approvals.pending()
 
 
@@ -379,7 +386,9 @@ async def test_an_admins_rejection_stops_a_replacement(replaced, scenes) -> None
     """That admin may be the only one who has compared the new fingerprint."""
     scene = scenes(replaced)
     with pytest.raises(RefusedError, match="rejected"):
-        await rebuilt_despite(scene, Kind.REPLACE, Step.PROPOSE, raising(RefusedError(Reason.APPROVAL, "rejected")))
+        await rebuilt_despite(
+            scene, CeremonyKind.REPLACE, CeremonyStep.PROPOSE, raising(RefusedError(Reason.APPROVAL, "rejected"))
+        )
     assert not scene.committee.open(LOST).keystore.epochs()
 
 
@@ -387,7 +396,9 @@ async def test_an_admins_rejection_stops_a_replacement(replaced, scenes) -> None
 async def test_a_repair_that_needs_one_admin_does_not_wait_for_a_liars_too(five, scenes, monkeypatch, needed) -> None:
     scene = scenes(five)
     monkeypatch.setattr(scene.committee.open(needed).ceremonies.approvals, "automatic", lambda _: False)
-    note = await rebuilt_despite(scene, Kind.REPAIR, Step.PROPOSE, raising(StateError(Reason.APPROVAL, "my admin")))
+    note = await rebuilt_despite(
+        scene, CeremonyKind.REPAIR, CeremonyStep.PROPOSE, raising(StateError(Reason.APPROVAL, "my admin"))
+    )
     assert (LIAR in note, needed in note) == (True, False)
 
 
@@ -402,7 +413,7 @@ async def test_a_liar_that_approves_first_does_not_end_the_wait_for_an_honest_ad
             honest_admin_is_away.undo()
             return _of_another_epoch(twin, answer)
 
-        note = await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, lie)
+        note = await rebuilt_despite(scene, CeremonyKind.REPAIR, CeremonyStep.GIVE, lie)
     assert (LIAR in note, VICTIM in note) == (True, False)
 
 
@@ -414,4 +425,4 @@ async def test_a_repair_ends_when_the_time_for_approvals_is_over(five, scenes, m
     monkeypatch.setattr(approvals, "automatic", lambda _: False)
     monkeypatch.setattr(approvals, "decide", lambda *_, **__: None)
     with pytest.raises(StateError, match=f"{LOST}: APPROVAL"):
-        await rebuilt_despite(scene, Kind.REPAIR, Step.GIVE, lambda _, answer: answer)
+        await rebuilt_despite(scene, CeremonyKind.REPAIR, CeremonyStep.GIVE, lambda _, answer: answer)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -161,7 +161,7 @@ def test_a_coordinator_that_helps_a_custodian_to_say_two_things_gets_no_certific
     The rest of the ceremony is honest.
     """
     make = Make.rotate(committee, "key-1").deliver()
-    phase = Phase(Kind.ROTATE, Step.DELIVER)
+    phase = Phase(CeremonyKind.ROTATE, CeremonyStep.DELIVER)
     twin = Twin(committee, make.plan, phase, LIES[phase][Behaviour.EQUIVOCATING][f"about {what}"])
     lie = twin.lie(twin, pb.DeliverResponse(commitments=make.commitments[LIAR])).commitments
     make.confirm_one(ONE)

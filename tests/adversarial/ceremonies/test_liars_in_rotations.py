@@ -7,11 +7,11 @@ import pytest
 from keyquorum_core.ceremony import make as ceremony
 from keyquorum_core.ceremony.make import COMMITMENTS_TYPE, PARTS_TYPE
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.crypto import outer_kem
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.server.calls.services import CeremoniesService
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.bed.ceremonies import ceremony_engine
@@ -80,7 +80,7 @@ def test_new_signatures_do_not_make_another_request(committee):
 @pytest.mark.quick
 def test_a_rotation_that_began_without_signatures_gives_way_to_a_new_one(committee, monkeypatch):
     with monkeypatch.context() as release_3:
-        release_3.setattr(CeremonySeat, "sign", lambda _, *statement: sign_many((), *statement))
+        release_3.setattr(CeremonyContext, "sign", lambda _, *statement: sign_many((), *statement))
         begun = Make.rotate(committee, "key-1").propose()
     assert refused(Reason.STATE, begun.propose_one, ME).next_step == "Rotate the key again."
     begun.cancel()
@@ -96,9 +96,9 @@ def test_all_seeds_are_derived_as_one_is(committee):
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("step", [Step.PROPOSE, Step.SHARE, Step.DELIVER, Step.CONFIRM])
+@pytest.mark.parametrize("step", [CeremonyStep.PROPOSE, CeremonyStep.SHARE, CeremonyStep.DELIVER, CeremonyStep.CONFIRM])
 async def test_a_custodian_that_lies_is_named(committee, tmp_path, step):
-    phase, database = Phase(Kind.ROTATE, step), coordinator_database(committee, tmp_path / "coordinator.db")
+    phase, database = Phase(CeremonyKind.ROTATE, step), coordinator_database(committee, tmp_path / "coordinator.db")
     try:
         for name, (behaviour, lie) in cells(phase).items():
             if behaviour in (Behaviour.SILENT, Behaviour.LATE):
@@ -128,7 +128,7 @@ async def test_a_wrong_key_does_not_make_others_look_unavailable(five, tmp_path,
     monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver._RETRIES", ())
     make, database = Make.rotate(five, "key-1"), coordinator_database(five, tmp_path / "coordinator.db")
 
-    class Link(links_with(Twin(five, make.plan, Phase(Kind.ROTATE, Step.PROPOSE), lie))):
+    class Link(links_with(Twin(five, make.plan, Phase(CeremonyKind.ROTATE, CeremonyStep.PROPOSE), lie))):
         async def call(self, method, request):
             """The liar's real custodian would refuse the false key, and so give the liar away."""
             return pb.ShareResponse() if (self.id, method) == (LIAR, "Share") else await super().call(method, request)
@@ -160,7 +160,7 @@ def saying_it_went_by(committee, group):
     def lie(twin, answer):
         return pb.ProposeResponse(statement=answer.statement, ceremony_keys=True, went_by=group)
 
-    return lambda plan: links_with(Twin(committee, plan, Phase(Kind.ROTATE, Step.PROPOSE), lie))
+    return lambda plan: links_with(Twin(committee, plan, Phase(CeremonyKind.ROTATE, CeremonyStep.PROPOSE), lie))
 
 
 async def test_a_custodian_that_invents_the_participants_is_named(five, tmp_path):

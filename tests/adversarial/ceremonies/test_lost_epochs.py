@@ -12,7 +12,7 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_custodian.drills.faults import faults_of
@@ -80,7 +80,7 @@ async def test_an_earlier_epoch_is_learned_without_a_valid_stored_certificate(sc
     server = scene.running.server
     real = await server.ceremonies.key("bird")
     lose(scene)
-    await approved(scene, scene.run(await scene.plan(Kind.GENERATE, "bird")))
+    await approved(scene, scene.run(await scene.plan(CeremonyKind.GENERATE, "bird")))
     await execute(scene, delete(KeyRow).filter_by(key_id="bird", epoch=1))
     false = sign_many([Identity.generate()], CERTIFICATE_TYPE, peek_certificate(real.certificate).to_payload())
     damage = delete(ChangeRow) if copy == "missing" else update(ChangeRow).values(content=false)

@@ -9,14 +9,14 @@ from sqlalchemy import func, select
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum_coordinator.ceremonies import driver, manager, rebuild
 from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.make import Making
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.ceremonies.make import MakeDriver
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.ledger import contents
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow
 from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -52,7 +52,7 @@ MY_ADMIN = StateError(Reason.APPROVAL, "my admin must approve")
 
 def answers(monkeypatch, stub, who=LIAR, **calls):
     """Replace one custodian's answers, also those that are errors. Each function gets the real call and the request."""
-    honest = getattr(Link, stub).fget
+    honest = getattr(CustodianLink, stub).fget
 
     class Lying:
         def __init__(self, real):
@@ -62,7 +62,9 @@ def answers(monkeypatch, stub, who=LIAR, **calls):
             real = getattr(self.real, name)
             return (lambda request, **_: calls[name](real, request)) if name in calls else real
 
-    monkeypatch.setattr(Link, stub, property(lambda link: Lying(honest(link)) if link.id == who else honest(link)))
+    monkeypatch.setattr(
+        CustodianLink, stub, property(lambda link: Lying(honest(link)) if link.id == who else honest(link))
+    )
 
 
 def always(answer):
@@ -111,7 +113,7 @@ def quick(monkeypatch):
 async def test_the_real_certificate_is_learned_after_a_forged_one(scene, monkeypatch):
     false = invent(scene.committee, "key-1", 3)
     await grow(scene)
-    real = (await scene.run(await scene.plan(Kind.ROTATE)))[-1].certificate
+    real = (await scene.run(await scene.plan(CeremonyKind.ROTATE)))[-1].certificate
     await forget_epochs(scene)
 
     async def later(real, request):
@@ -181,7 +183,7 @@ async def test_a_loop_of_the_server_outlives_any_exception(scene, monkeypatch):
 @pytest.mark.parametrize("error", [NO, MY_ADMIN])
 async def test_a_custodian_that_refuses_to_activate_is_stale(scene, error):
     refuses(scene, "activate", error)
-    assert (await scene.run(await scene.plan(Kind.ROTATE)))[-1].step == "done"
+    assert (await scene.run(await scene.plan(CeremonyKind.ROTATE)))[-1].step == "done"
     assert (await scene.epochs())[0].stale == [LIAR]
 
 
@@ -189,11 +191,11 @@ async def test_a_custodian_that_refuses_to_activate_is_stale(scene, error):
 @pytest.mark.parametrize("state", ["retired", "destroyed"])
 async def test_a_late_end_after_a_signers_removal_moves_no_state_back(four, monkeypatch, state):
     with monkeypatch.context() as patch:
-        patch.setattr(Making, "_finish", AsyncMock(side_effect=NO))
-        await refusal(four.run(await four.plan(Kind.ROTATE)))
+        patch.setattr(MakeDriver, "_finish", AsyncMock(side_effect=NO))
+        await refusal(four.run(await four.plan(CeremonyKind.ROTATE)))
     await probe(four)
     await four.running.server.tending._learning.learn()
-    await four.run(await four.plan(Kind.ROTATE))
+    await four.run(await four.plan(CeremonyKind.ROTATE))
     if state == "destroyed":
         await destroy(four, "key-1", 2)
     await next_roster(four, remove=LIAR)

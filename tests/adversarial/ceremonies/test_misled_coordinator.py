@@ -5,12 +5,12 @@ import asyncio
 import pytest
 from sqlalchemy import delete
 
-from keyquorum.admin.operators.ceremonies import Ceremonies
+from keyquorum.admin.operators.ceremonies import CeremonyClient
 from keyquorum_coordinator.ceremonies import learning
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_custodian.ceremonies.steps import Steps
 from keyquorum_custodian.decide.ceremonies import making as make_checks
@@ -53,7 +53,7 @@ async def test_a_void_certificate_is_not_learned(scene, monkeypatch):
     """One operator cancels its rotation in the ledger while the corrupt custodian delays its signature."""
     c, server = scene.committee, scene.running.server
     await scene.generate("real")
-    liar, plan, honest = c.nodes[c.ids[0]], await scene.plan(Kind.ROTATE, "real"), Steps.confirm
+    liar, plan, honest = c.nodes[c.ids[0]], await scene.plan(CeremonyKind.ROTATE, "real"), Steps.confirm
     async with connect(scene) as client:
         signed, go = asyncio.Event(), asyncio.Event()
 
@@ -72,7 +72,7 @@ async def test_a_void_certificate_is_not_learned(scene, monkeypatch):
         async def only_in_ledger(self, ceremony_id, why="", *, now):
             await self._outcomes.cancel(ceremony_id, self._operators[0].identity, now)
 
-        monkeypatch.setattr(Ceremonies, "cancel", only_in_ledger)
+        monkeypatch.setattr(CeremonyClient, "cancel", only_in_ledger)
         await client.ceremony_cancel(plan.ceremony_id)
         go.set()
         await asyncio.gather(task, return_exceptions=True)

@@ -23,7 +23,7 @@ def tell(scene, change, keys):
     value = Notice(owner="hospital", identity=keys.identity.public, notice=said)
     content = value.signed(keys.identity, scene.committee.roster, now)
     enter(scene.committee, content)
-    assert scene.node.changes.index_of(name_of(content).digest) < scene.node.changes.decided_size
+    assert scene.node.changes.index_of(name_of(content).digest) < scene.node.changes.committed_size
 
 
 def registered(scene):

@@ -8,9 +8,9 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.keystore.rekey import reseal
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from tests.support.ceremonies import Make, derived, refused
 from tests.support.logs.continuations import GRANT, withdrawal
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
@@ -116,7 +116,10 @@ def test_a_token_keeps_no_seeds_of_a_lost_ceremony(committee, cut_power):
 
     config = committee.directory(ME) / "custodian.toml"
     config.write_text(config.read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"'))
-    reseal(committee.open(ME).keystore, TokenWrapping(Token.open(MODULE, PIN, a_token().label), Scheme.PKCS11_SEEDS))
+    reseal(
+        committee.open(ME).keystore,
+        TokenWrapping(Pkcs11Token.open(MODULE, PIN, a_token().label), SealingScheme.PKCS11_SEEDS),
+    )
     committee.secrets[ME] = PIN
     before = in_token()
     make = Make.rotate(committee, "key-1").deliver()

@@ -8,14 +8,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum_coordinator.background import Followed
+from keyquorum_coordinator.background import BackgroundTask
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_custodian.server.calls.services import CeremoniesService
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 
 async def test_a_report_is_left_out_only_if_another_one_follows():
-    reports: Followed[str] = Followed()
+    reports: BackgroundTask[str] = BackgroundTask()
     reports.add("first")
     assert await reports.stays_last("first", 0)
     waiting = asyncio.create_task(reports.stays_last("first", 3600))

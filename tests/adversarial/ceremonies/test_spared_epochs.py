@@ -4,9 +4,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.driver import Driver
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.keys.erasures import DOWN, approving, follow, lose_a_notice, resumed_until_cancelled, settled
@@ -19,11 +19,11 @@ async def test_operators_destroy_an_epoch_whose_scheduled_erasure_was_not_carrie
     monkeypatch.setattr(
         "keyquorum_custodian.decide.ceremonies.destroying.check_order", Mock()
     )  # the erasure is due at once
-    await scene.run(await scene.plan(Kind.ROTATE))
-    plan = await scene.plan(Kind.DESTROY, epoch=1, ordered_by=OrderedBy.POLICY)
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
+    plan = await scene.plan(CeremonyKind.DESTROY, epoch=1, ordered_by=OrderedBy.POLICY)
     async with approving(scene):
         with monkeypatch.context() as patch:
-            patch.setattr(Driver, "decide", decide := AsyncMock(side_effect=DOWN))
+            patch.setattr(CeremonyDriver, "decide", decide := AsyncMock(side_effect=DOWN))
             await fails(Reason.STORAGE, follow(scene, plan))
             await lose_a_notice(scene, monkeypatch, tmp_path / "backup", erasure := decide.call_args.args[0])
             assert await settled(scene, erasure)

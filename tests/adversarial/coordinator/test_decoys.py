@@ -9,14 +9,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.data.methods import DataMethods
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.epochs import epoch_topic
 from keyquorum_core.changes.statement import TopicState
-from keyquorum_core.changes.transfers import Transfer, transfer_topic
+from keyquorum_core.changes.transfers import OwnerTransfer, transfer_topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -65,7 +65,7 @@ def finds(me, *owners, known=False):
 
 
 def heir_of(person):
-    return Transfer.read(peek_bulletin(person.stage.newest(transfer_topic(person.identity.fingerprint)))).heir
+    return OwnerTransfer.read(peek_bulletin(person.stage.newest(transfer_topic(person.identity.fingerprint)))).heir
 
 
 def in_ledger(identity):
@@ -159,7 +159,7 @@ def test_a_listed_identity_does_not_take_the_place_of_one_that_begins_alike(me):
 def test_one_custodian_cannot_pass_off_the_ledgers_digest_as_a_fingerprint(me, monkeypatch, caplog):
     carol = Person(me.stage, "carol", "", me.folder).identity
     digest = in_ledger(carol)
-    about_subject = Changes.about_subject
+    about_subject = ClusterChanges.about_subject
 
     async def with_a_liar(self, subject):
         statements = await about_subject(self, subject)
@@ -168,7 +168,7 @@ def test_one_custodian_cannot_pass_off_the_ledgers_digest_as_a_fingerprint(me, m
             each.pop("de-1", None)
         return statements
 
-    monkeypatch.setattr(Changes, "about_subject", with_a_liar)
+    monkeypatch.setattr(ClusterChanges, "about_subject", with_a_liar)
     with finds(me, ("carol", carol)):
         assert me.client.subjects("owner", digest) == (carol.fingerprint,)
     with finds(me):
@@ -323,7 +323,7 @@ def test_nothing_is_sealed_to_a_destroyed_epoch(me):
 
 def deny_erasure(me, monkeypatch, epoch):
     """``is-1`` denies it, and the coordinator drops the statements of ``de-1``."""
-    about_keys, tag = Changes.about_keys, epoch_topic(me.name, epoch).tag
+    about_keys, tag = ClusterChanges.about_keys, epoch_topic(me.name, epoch).tag
 
     async def with_a_liar(self, *arguments, **options):
         statements = await about_keys(self, *arguments, **options)
@@ -334,7 +334,7 @@ def deny_erasure(me, monkeypatch, epoch):
             each.pop("de-1", None)
         return statements
 
-    monkeypatch.setattr(Changes, "about_keys", with_a_liar)
+    monkeypatch.setattr(ClusterChanges, "about_keys", with_a_liar)
     monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
 
 

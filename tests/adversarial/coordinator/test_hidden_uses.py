@@ -15,7 +15,7 @@ from keyquorum.cli import run
 from keyquorum.cluster.ledger.data_uses import find_slot_uses, find_uses
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum.cluster.ledger.trust import of_profile
-from keyquorum.console.followed_jobs import Followed
+from keyquorum.console.followed_jobs import FollowedJob
 from keyquorum.console.grants import GrantPages
 from keyquorum.console.rendering import render
 from keyquorum.jobs.outcomes.logs import UNFINISHED
@@ -24,7 +24,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.client_world import the_world
 from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB
 from tests.support.scenes.auditing import desk
@@ -36,7 +36,7 @@ DATA, HOUR = "d" * 64, 3600
 
 
 def use(at, age=0):
-    leaf = Leaf(JOB, "00" * 32, "00" * 32, "11" * 32, "demo", 1, int(time.time()) - age, "worker", data=(DATA,))
+    leaf = ReleaseEntry(JOB, "00" * 32, "00" * 32, "11" * 32, "demo", 1, int(time.time()) - age, "worker", data=(DATA,))
     at.log.grow([leaf.to_bytes()])
 
 
@@ -204,6 +204,6 @@ async def test_the_console_shows_no_cut_log_beside_a_verified_result(end):
 
     client = Mock(watch=lambda job: parts(), logs=lambda job, follow: parts(b"all is well", end))
     client.ending = AsyncMock(return_value=Mock(log=b"all is well"))
-    followed = Followed(client, Mock())
+    followed = FollowedJob(client, Mock())
     await asyncio.wait(followed.tasks)
     assert (followed.result is None, followed.error is not None) == (bool(end), bool(end))

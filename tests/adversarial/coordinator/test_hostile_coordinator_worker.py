@@ -16,11 +16,11 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import Opening, open_opening, sign_manifest
+from keyquorum_core.job.manifest import KeyCommitment, open_opening, sign_manifest
 from keyquorum_core.release.protocol import (
     WINDOW_SECONDS,
-    Answer,
-    Leaf,
+    CustodianAnswer,
+    ReleaseEntry,
     encode_share,
     share_info,
     sign_answer,
@@ -219,19 +219,19 @@ class AsksForAnotherRecipient(FakeCluster):
     """The coordinator has the shares sealed to a key of its own and shows the worker that leaf."""
 
     def leaf(self, job: FakeJob, document: EvidenceDocument, evidence: bytes) -> bytes:
-        honest = Leaf.parse(super().leaf(job, document, evidence))
+        honest = ReleaseEntry.parse(super().leaf(job, document, evidence))
         return replace(honest, recipient_sha256="ab" * 32).to_bytes()
 
 
 class AsksForAnotherJob(FakeCluster):
     def leaf(self, job: FakeJob, document: EvidenceDocument, evidence: bytes) -> bytes:
-        honest = Leaf.parse(super().leaf(job, document, evidence))
+        honest = ReleaseEntry.parse(super().leaf(job, document, evidence))
         return replace(honest, manifest_sha256="cd" * 32).to_bytes()
 
 
 class ShowsOldEvidence(FakeCluster):
     def leaf(self, job: FakeJob, document: EvidenceDocument, evidence: bytes) -> bytes:
-        honest = Leaf.parse(super().leaf(job, document, evidence))
+        honest = ReleaseEntry.parse(super().leaf(job, document, evidence))
         return replace(honest, evidence_sha256="ef" * 32).to_bytes()
 
 
@@ -256,7 +256,7 @@ class OneLies(FakeCluster):
 
     lies = 64
 
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         if custodian.name != "ch-1":
             return super().share(custodian, job, leaf, recipient)
         values = custodian.contributions(job.subject)
@@ -271,7 +271,7 @@ class OneLies(FakeCluster):
 class OneSendsRubbish(FakeCluster):
     """ch-1 signs a ciphertext that does not open."""
 
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         if custodian.name != "ch-1":
             return super().share(custodian, job, leaf, recipient)
         now = window_of(self.now())
@@ -303,7 +303,7 @@ async def test_a_lie_that_two_others_could_have_put_on_its_author_blames_nobody(
 
 
 class ThreeLie(FakeCluster):
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         if custodian.name in ("is-1", "jp-1"):
             return super().share(custodian, job, leaf, recipient)
         values = dict.fromkeys(custodian.contributions(job.subject), os.urandom(32))
@@ -323,20 +323,20 @@ async def test_too_many_liars_give_no_key(tmp_path: Path) -> None:
 class ForgesAnAnswer(FakeCluster):
     """The coordinator changes ch-1's answer on the way: that is no custodian's fault."""
 
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         honest = super().share(custodian, job, leaf, recipient)
         forged = honest.sealed[:-1] + bytes([honest.sealed[-1] ^ 1])
         return replace(honest, sealed=forged) if custodian.name == "ch-1" else honest
 
 
 class SpeaksForAnother(FakeCluster):
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         honest = super().share(custodian, job, leaf, recipient)
         return replace(honest, custodian="ch-2") if custodian.name == "ch-1" else honest
 
 
 class AnswersForAnotherEpoch(FakeCluster):
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         if custodian.name != "ch-1":
             return super().share(custodian, job, leaf, recipient)
         honest = super().share(custodian, job, leaf, recipient)
@@ -346,13 +346,13 @@ class AnswersForAnotherEpoch(FakeCluster):
 
 
 class AnswersInAnOldWindow(FakeCluster):
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         honest = super().share(custodian, job, leaf, recipient)
         return replace(honest, window=honest.window - 9) if custodian.name == "ch-1" else honest
 
 
 class InventsACustodian(FakeCluster):
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         honest = super().share(custodian, job, leaf, recipient)
         return replace(honest, custodian="xx-1") if custodian.name == "ch-1" else honest
 
@@ -407,7 +407,7 @@ class OpeningOfAnotherKey(FakeCluster):
 
     def claimed(self, job: FakeJob) -> pb.Job:
         opening = open_opening(job.opening, self.owner.public, job.id)
-        other = Opening(opening.job_id, "11" * 16, opening.bundle_sha256, opening.bundle_size, True)
+        other = KeyCommitment(opening.job_id, "11" * 16, opening.bundle_sha256, opening.bundle_size, True)
         return pb.Job(job_id=job.id, manifest=job.envelope, opening=other.sign(self.owner))
 
 

@@ -20,11 +20,11 @@ from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.interim import checkpoint_binding, open_piece, seal_piece
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.attempt.interim import Interim
-from keyquorum_gpu_worker.attempt.snapshot import ChangedError, Snapshots
+from keyquorum_gpu_worker.attempt.snapshot import CheckpointSnapshots, FilesChangedError
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 
 JOB, OTHER, SIGNER = "a" * 26, "b" * 26, "5a" * 32
 JOB_KEY = DerivedKey(root=bytes(32), context=bytes(32), key_check=bytes(16))
@@ -41,7 +41,7 @@ def checkpoint(tmp_path, files, key=KEY, bound=BOUND):
     with ScratchFolder(tmp_path, None) as folder, io.BytesIO() as sink:
         for name, data in files.items():
             (folder.checkpoint / name).write_bytes(data)
-        Snapshots(folder, key, bound, 8 << 20).seal(sink)
+        CheckpointSnapshots(folder, key, bound, 8 << 20).seal(sink)
         return sink.getvalue()
 
 
@@ -109,8 +109,8 @@ def test_links_bring_no_other_jobs_files_into_a_checkpoint(tmp_path, folder):
         os.mkfifo(hostile.checkpoint / "pipe")
         for name in ("own", "half.tmp"):
             (hostile.checkpoint / name).write_text("own")
-        Snapshots(hostile, KEY, BOUND, 100).seal(sink)
-    assert list(Snapshots(folder, KEY, BOUND, 100).restore(io.BytesIO(sink.getvalue()), None)) == ["own"]
+        CheckpointSnapshots(hostile, KEY, BOUND, 100).seal(sink)
+    assert list(CheckpointSnapshots(folder, KEY, BOUND, 100).restore(io.BytesIO(sink.getvalue()), None)) == ["own"]
 
 
 class Meanwhile(io.BytesIO):
@@ -128,9 +128,9 @@ class Meanwhile(io.BytesIO):
 
 @pytest.mark.slow
 def test_a_snapshot_is_the_folder_at_one_moment(tmp_path, folder):
-    snapshots, state = Snapshots(folder, KEY, BOUND, 100), folder.checkpoint / "state"
+    snapshots, state = CheckpointSnapshots(folder, KEY, BOUND, 100), folder.checkpoint / "state"
     state.write_text("old")
-    with pytest.raises(ChangedError):
+    with pytest.raises(FilesChangedError):
         snapshots.seal(Meanwhile(lambda: state.write_text("new")))
     (tmp_path / "secret").write_text("key")
     (tmp_path / "link").symlink_to(tmp_path / "secret")
@@ -177,7 +177,7 @@ async def shown_log(pieces, signed):
     """What the owner reads. The coordinator sends each piece in a page of its own."""
 
     async def unary(method, request):
-        return as_claimed(pb.ReadLogResponse(pieces=pieces[request.after :][:1], ended=request.after >= len(pieces)))
+        return as_unverified(pb.ReadLogResponse(pieces=pieces[request.after :][:1], ended=request.after >= len(pieces)))
 
     async def job_key():
         return 1, SimpleNamespace(purpose_key=lambda purpose: KEY)

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from keyquorum_core.datasets.body import BLOCK_BYTES, encrypt_blocks
-from keyquorum_core.datasets.listing import MAX_FILES, Entry, encode_listing
+from keyquorum_core.datasets.listing import MAX_FILES, ListedFile, encode_listing
 from keyquorum_core.errors import Reason
 from keyquorum_runtime.disk.data_sets import decrypt_body
 from tests.support.ceremonies import refused
@@ -21,9 +21,9 @@ def body(plaintext):
 @pytest.mark.parametrize(
     "entries",
     [
-        [Entry(f"{number:04}", 0) for number in range(300)],
-        [Entry(f"{number}/{'d/' * 30}f", 0) for number in range(9)],
-        [Entry("0", 0), *(Entry(f"{number:04}", 0, same_as="0") for number in range(300))],
+        [ListedFile(f"{number:04}", 0) for number in range(300)],
+        [ListedFile(f"{number}/{'d/' * 30}f", 0) for number in range(9)],
+        [ListedFile("0", 0), *(ListedFile(f"{number:04}", 0, same_as="0") for number in range(300))],
     ],
     ids=["empty files", "deep folders", "links"],
 )
@@ -37,6 +37,6 @@ def test_entries_count_against_the_room_before_a_file_is_made(tmp_path, entries)
 
 
 def test_a_listing_of_two_million_entries_is_not_read_beyond_the_room(tmp_path):
-    start = MAX_FILES.to_bytes(4) + encode_listing([Entry(f"{number:04}", 0) for number in range(300)])[4:]
+    start = MAX_FILES.to_bytes(4) + encode_listing([ListedFile(f"{number:04}", 0) for number in range(300)])[4:]
     refused(Reason.BUNDLE, decrypt_body, KEY, "folder", body(start), tmp_path / "all")  # it reads on, to the cut
     refused(Reason.STORAGE, partial(decrypt_body, room=ROOM), KEY, "folder", body(start), tmp_path / "some")

@@ -14,8 +14,8 @@ from itertools import count
 import pytest
 
 import keyquorum
-from keyquorum.cluster.report import Report
-from keyquorum_core.changes.agreement import Statements
+from keyquorum.cluster.report import CommandReport
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -127,13 +127,13 @@ def test_a_reported_success_is_true_also_if_a_custodian_signs_the_lie(name, stag
 
 
 def test_a_client_that_believes_one_custodian_is_found_out(stages, tmp_path, monkeypatch):
-    monkeypatch.setattr(Statements, "_stated", lambda self, holds: any(map(holds, self.current.values())))
+    monkeypatch.setattr(LedgerStatements, "_stated", lambda self, holds: any(map(holds, self.current.values())))
     faults = faults_with_an_accomplice("revoke", stages, tmp_path, monkeypatch)
     assert f"{ENTER} {Lie.REPLAY}: reported a success" in faults
 
 
 def test_a_client_that_reports_only_its_first_part_is_found_out(stage, tmp_path, monkeypatch):
-    monkeypatch.setattr(Report, "_weakest", lambda self: next(iter(self._parts.values())))
+    monkeypatch.setattr(CommandReport, "_weakest", lambda self: next(iter(self._parts.values())))
     faults = list(Trial(BY_ID, BY_ID.ways["service_revoke ID"], stage, None, tmp_path).faults_of_parts())
     assert "part 1 is lost (DROP, without no one), but it reports 'a success'" in faults
     assert "part 1 is lost (DROP, without is-1), but it reports 'is committed,'" in faults

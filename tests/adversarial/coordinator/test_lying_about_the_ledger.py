@@ -16,7 +16,7 @@ import pytest
 from keyquorum_core.errors import Reason
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.merkle import leaf_hash
-from keyquorum_core.ledger.notes import Note
+from keyquorum_core.ledger.notes import SignedNote
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.job import Surroundings
@@ -94,7 +94,7 @@ class LacksThePostQuantumCosignatures(Liar):
         proof = TlogProof.parse(self.ledger.shown(leaf))
         signed = self.ledger.cosigned()
         lines = [line for line in signed.note.signatures[2:] if len(line.signature) == 72]
-        note = Note(signed.note.text, (*signed.note.signatures[:2], *lines))
+        note = SignedNote(signed.note.text, (*signed.note.signatures[:2], *lines))
         return dataclasses.replace(proof, checkpoint=note.encode()).encode()
 
 
@@ -108,7 +108,7 @@ class ForgesCosignatures(Liar):
             line if number < 2 else dataclasses.replace(line, signature=bytes(len(line.signature)))
             for number, line in enumerate(signed.note.signatures)
         ]
-        return dataclasses.replace(proof, checkpoint=Note(signed.note.text, tuple(forged)).encode()).encode()
+        return dataclasses.replace(proof, checkpoint=SignedNote(signed.note.text, tuple(forged)).encode()).encode()
 
 
 class RunsALogOfItsOwn(Liar):

@@ -22,7 +22,7 @@ from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum.cluster.profile import load_profile
 from keyquorum_coordinator.api.certificates import Callers, load_authority
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -36,7 +36,7 @@ from keyquorum_gpu_worker import config as worker_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.tls.certificates import new_request
 from tests.support.board import PASSPHRASE, Scene
 from tests.support.boards.lying_board import called, founded, key_of, made
@@ -337,8 +337,8 @@ def test_a_plan_reports_on_the_version_that_it_compared_although_the_board_chang
         return answers.pop() if answers else dict(founded.board.register.accepted)
 
     def outcomes(_profile, digests, *_, **__):
-        replaced = {before["members"].digest: Confirmation(Outcome.UNKNOWN, {"ch-1": "replaced"})}
-        return {each: replaced.get(each, Confirmation(Outcome.IN_FORCE, {})) for each in digests}
+        replaced = {before["members"].digest: Confirmation(ChangeOutcome.UNKNOWN, {"ch-1": "replaced"})}
+        return {each: replaced.get(each, Confirmation(ChangeOutcome.IN_FORCE, {})) for each in digests}
 
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", newest)
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
@@ -348,7 +348,7 @@ def test_a_plan_reports_on_the_version_that_it_compared_although_the_board_chang
 
 def test_a_complete_document_gets_its_outcome_although_the_board_changes(founded, monkeypatch):
     """``sign``, ``cluster apply`` and the console first get the item, and then ask what became of it."""
-    unknown = Confirmation(Outcome.UNKNOWN, {"ch-1": "replaced"})
+    unknown = Confirmation(ChangeOutcome.UNKNOWN, {"ch-1": "replaced"})
     inbox = founded.inbox("per")
     (item,) = (each for each in inbox.items(True) if each.kind == "members")
     founded.agree(owners={})
@@ -364,8 +364,8 @@ def test_a_plan_reports_on_a_document_whose_signatures_the_coordinator_removes(f
     stripped = Document.peek(sign_bulletin(replace(accepted["members"].content, kind="issuers", body={}), ()))
 
     def outcomes(_profile, digests, *_, **__):
-        replaced = {stripped.digest: Confirmation(Outcome.UNKNOWN, {"ch-1": "replaced"})}
-        return {each: replaced.get(each, Confirmation(Outcome.IN_FORCE, {})) for each in digests}
+        replaced = {stripped.digest: Confirmation(ChangeOutcome.UNKNOWN, {"ch-1": "replaced"})}
+        return {each: replaced.get(each, Confirmation(ChangeOutcome.IN_FORCE, {})) for each in digests}
 
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {**accepted, "issuers": stripped})
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
@@ -596,7 +596,7 @@ def test_a_pool_is_admitted_once_and_its_secret_gives_only_the_signed_names(foun
 
     def admit(name):
         certificate = (founded.root / name / f"{name}-cert.pem").read_bytes()
-        Callers(founded.board.config, time.time).admit(Peer("demo", "worker", name, certificate))
+        Callers(founded.board.config, time.time).admit(AuthenticatedPeer("demo", "worker", name, certificate))
 
     founded.join("worker", "pod", "--pool")
     with refused(Reason.ROLE, "needs `replicas`"):

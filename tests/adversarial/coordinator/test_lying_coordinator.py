@@ -37,7 +37,7 @@ from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.client_world import (
@@ -96,7 +96,7 @@ class NamesItselfAsRecipient(FakeCoordinator):
 
     own = RecipientKey.generate()
 
-    def leaf_for_owner(self, job: JobRecord) -> Leaf:
+    def leaf_for_owner(self, job: JobRecord) -> ReleaseEntry:
         return replace(super().leaf_for_owner(job), recipient_sha256=hashlib.sha256(self.own.public).hexdigest())
 
 
@@ -110,7 +110,7 @@ class PlantsAKey(FakeCoordinator):
 
     key = Ed25519PrivateKey.generate()
 
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for honest in self.world.custodians.values():
             seeds = {index: secrets.token_bytes(32) for index in honest.seeds}
             twin = replace(honest, seeds=seeds, answer_key=self.key)
@@ -130,7 +130,7 @@ class BreaksAnswerKeys(FakeCoordinator):
         super().__init__(world, run=lambda files: (0, {}, b""))
         self.planted = {index: secrets.token_bytes(32) for index in range(world.quorum.seed_count)}
 
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for honest in self.world.custodians.values():
             twin, now = replace(honest, seeds={index: self.planted[index] for index in honest.seeds}), self.clock()
             yield share(twin.answer(job.manifest_envelope, leaf, recipient, now), honest.window_statement(now))
@@ -175,7 +175,7 @@ def stranger(name: str) -> FakeCustodian:
 class PlantsAKeyWithItsOwnWindows(PlantsAKey):
     """The same, with window statements for its answer key under an identity that isn't the custodian's."""
 
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for name in self.world.custodians:
             twin = replace(stranger(name), answer_key=self.key)
             now = self.clock()
@@ -438,14 +438,14 @@ async def test_hidden_custodians_are_named(world: World, tmp_path: Path) -> None
 
 
 class ForgesSignatures(FakeCoordinator):
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for event in super().answers(job, leaf, recipient):
             event.answer.share.signature = secrets.token_bytes(64)
             yield event
 
 
 class ChangesCiphertext(FakeCoordinator):
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for event in super().answers(job, leaf, recipient):
             sealed = event.answer.share.sealed
             event.answer.share.sealed = sealed[:-1] + bytes([sealed[-1] ^ 1])
@@ -453,7 +453,7 @@ class ChangesCiphertext(FakeCoordinator):
 
 
 class AnswersForAnotherEpoch(FakeCoordinator):
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for event in super().answers(job, leaf, recipient):
             event.answer.share.epoch = 2
             yield event
@@ -462,7 +462,7 @@ class AnswersForAnotherEpoch(FakeCoordinator):
 class AnswersInOneCustodiansName(FakeCoordinator):
     """Presents one custodian's answer as the answer of every custodian."""
 
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         events = list(super().answers(job, leaf, recipient))
         for name in self.world.custodians:
             copy = pb.AnswerEvent()
@@ -474,7 +474,7 @@ class AnswersInOneCustodiansName(FakeCoordinator):
 class ReplaysAnOldWindow(FakeCoordinator):
     """Answers of an hour ago, with their windows: made when the answer keys of that hour may have leaked."""
 
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         then = time.time() - 3600
         for custodian in self.world.custodians.values():
             answer = custodian.answer(job.manifest_envelope, leaf, recipient, then)
@@ -482,7 +482,7 @@ class ReplaysAnOldWindow(FakeCoordinator):
 
 
 class GivesNoWindows(FakeCoordinator):
-    def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+    def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for event in super().answers(job, leaf, recipient):
             event.window_statement = b""
             yield event
@@ -555,7 +555,7 @@ async def test_a_coordinator_that_spoils_some_answers_is_survived_and_they_are_n
     world: World, tmp_path: Path
 ) -> None:
     class SpoilsTwo(FakeCoordinator):
-        def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
+        def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
             for event in super().answers(job, leaf, recipient):
                 if event.answer.custodian in ("ch-1", "de-1") and recipient == job.manifest.owner_hpke:
                     event.answer.share.signature = bytes(64)

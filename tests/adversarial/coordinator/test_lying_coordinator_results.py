@@ -18,7 +18,7 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.manifest import open_result, sign_result
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import World, id_of, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, JobRecord
@@ -59,7 +59,7 @@ class ForgesWorkerAndEvidence(FakeCoordinator):
         out.statement = impostor.statement(out.job.job_id, 0)
         if self.relabel:
             out.leaf = replace(
-                Leaf.parse(job.leaf),
+                ReleaseEntry.parse(job.leaf),
                 evidence_sha256=hashlib.sha256(evidence).hexdigest(),
                 recipient_sha256=hashlib.sha256(impostor.recipient.public).hexdigest(),
             ).to_bytes()
@@ -180,19 +180,19 @@ class NamesAnEndlessResult(FakeCoordinator):
 class CallsDevelopmentHardwareGenuine(FakeCoordinator):
     """Labels development hardware as genuine, with custodians that sign the false leaf."""
 
-    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> Leaf:
+    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> ReleaseEntry:
         return replace(super().leaf_for_worker(job, worker), development=False)
 
 
 class ReleasesBeforeTheManifest(FakeCoordinator):
     """Dates the release before the manifest is valid, with custodians that sign the false leaf."""
 
-    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> Leaf:
+    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> ReleaseEntry:
         return replace(super().leaf_for_worker(job, worker), time=job.manifest.not_before - 1)
 
 
 class ReleasesAfterTheManifest(FakeCoordinator):
-    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> Leaf:
+    def leaf_for_worker(self, job: JobRecord, worker: Worker) -> ReleaseEntry:
         return replace(super().leaf_for_worker(job, worker), time=job.manifest.not_after)
 
 

@@ -12,7 +12,7 @@ import time
 import pytest
 
 from keyquorum.cli import run
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.logs.monitors import AHEAD, BEHIND, EARLIER, JOB, WATCH
 from tests.support.scenes.auditing import desk
 from tests.support.scenes.ledger_world import TestLog
@@ -34,7 +34,7 @@ def auditor(tmp_path, capsys):
 
 def release_unseen(at):
     now = int(time.time())
-    at.log.grow([Leaf(JOB, "00" * 32, "00" * 32, "11" * 32, "demo", 1, now, "worker").to_bytes()])
+    at.log.grow([ReleaseEntry(JOB, "00" * 32, "00" * 32, "11" * 32, "demo", 1, now, "worker").to_bytes()])
     at.log.files[f"cosigned/{AHEAD}"] = at.log.checkpoint(now, [AHEAD])
     at.log.write(at.folder / "log")
 

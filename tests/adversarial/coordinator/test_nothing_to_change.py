@@ -142,7 +142,7 @@ def test_an_update_ends_a_version_that_a_stale_quorum_has_hidden(coordinator):
 
 def test_a_stale_quorum_cannot_say_that_a_subject_is_revoked_already(coordinator, monkeypatch):
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=revoke_and_lift(coordinator))))
-    monkeypatch.setattr(revocations, "Changes", lambda *_: coordinator)
+    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: coordinator)
     held = asyncio.run(revocations.fetch(connection, coordinator.committee))
     assert not held.is_confirmed
 
@@ -185,7 +185,7 @@ def test_an_inherited_data_set_is_part_of_what_a_removal_reports(coordinator, mo
     value = DataSetValue(owner="alice", identity=earlier.public, name="cohort", digest=SECOND)
     enter(committee, owners_change(committee, earlier, value))
     coordinator.name(FIRST)
-    monkeypatch.setattr("keyquorum.data.listing.givers", AsyncMock(return_value=[earlier.public]))
+    monkeypatch.setattr("keyquorum.data.listing.previous_owners", AsyncMock(return_value=[earlier.public]))
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is not known to be in the ledger"):
         asyncio.run(listing.remove(coordinator.header(FIRST), by_name=True))
@@ -219,7 +219,7 @@ def test_a_members_removal_proves_that_another_identity_lacks_the_name(coordinat
     # A member signs nothing under another identity. The ledger has no team here, so the owner signs its own part.
     listing._sign, listing._owner = coordinator.listing()._sign, Mock(owner_identity=coordinator.who["identity"])
     listing._owner.name = "alice"
-    monkeypatch.setattr("keyquorum.data.listing.givers", AsyncMock(return_value=[earlier.public]))
+    monkeypatch.setattr("keyquorum.data.listing.previous_owners", AsyncMock(return_value=[earlier.public]))
     (other, *stale), hidden = coordinator.names, DataSetValue(**coordinator.who, name="hidden", digest=SECOND)
     if third == "is ahead":
         enter(committee, owners_change(committee, committee.owner.identity, hidden), names=[other])
@@ -310,7 +310,7 @@ def test_a_list_that_the_ledger_lacks_adds_nothing_unseen(coordinator, monkeypat
     if is_void:
         enter(committee, sign_bulletin(replace(shown, body={"revoked": [], "lifted": []}), signers))
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=sign_bulletin(shown, signers))))
-    monkeypatch.setattr(revocations, "Changes", lambda *_: coordinator)
+    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: coordinator)
     held = asyncio.run(revocations.fetch(connection, committee))
     how = {"lift": False, "now": now, "expires_at": now + 3600, "signers": signers, "lineage": held.lineage}
     made = Revocations.read(revocations.successor(held.document, committee.cluster, new, **how)[0])

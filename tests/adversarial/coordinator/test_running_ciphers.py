@@ -4,9 +4,9 @@ import time
 
 import pytest
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene
 from tests.support.client_world import job_folder
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_its_own(scene, monkeypatch):
-    readings, reading = [], Changes._reading  # each one follows the roster that a quorum states
+    readings, reading = [], ClusterChanges._reading  # each one follows the roster that a quorum states
 
     async def counted(*given):
         readings.append(await reading(*given))
@@ -25,7 +25,7 @@ async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_
     async with connect(scene) as client:
         session, cipher = client._session, client.cipher("key-1", name="secrets", **ABOUT)
         sealed = await cipher.encrypt(b"secret")
-        monkeypatch.setattr(Changes, "_reading", counted)
+        monkeypatch.setattr(ClusterChanges, "_reading", counted)
         session._looked = time.time() - 300
         assert [await cipher.decrypt(sealed) for _ in range(2)] == [b"secret"] * 2
         assert [len(each.statements.current) >= 2 for each in readings] == [True]
@@ -37,7 +37,7 @@ async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["job", "sealed file"])
 async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(scene, tmp_path, work):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     async with connect(scene) as client:
         session = client._session
         # Only the roster ends. A thief of a quorum's keys can give everything else a new date.
@@ -51,7 +51,7 @@ async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(s
 
 async def test_a_running_client_opens_no_sealed_file_after_the_end_of_its_roster(scene, tmp_path):
     """Whoever has stolen a quorum's keys can state that a stranger may seal for the owner."""
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     async with connect(scene) as client:
         assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
         session = client._session

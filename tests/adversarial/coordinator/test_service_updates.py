@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum.jobs.services.methods import ServiceMethods
 from keyquorum.jobs.services.record import ServiceRecord
@@ -117,7 +117,7 @@ async def test_no_update_slips_between_the_parts_of_a_revocation(owners, folder,
 @pytest.mark.parametrize("behind", ["for the marks", "in a fork"])
 async def test_a_stale_quorum_hides_no_revocation_from_a_delayed_update(owners, folder, monkeypatch, behind):
     """The statements are those of custodians that lack the revocation, and so every decision after it."""
-    honest = Changes._reading
+    honest = ClusterChanges._reading
 
     async def stale(own, question, answer):
         reading = await honest(own, question, answer)
@@ -130,7 +130,7 @@ async def test_a_stale_quorum_hides_no_revocation_from_a_delayed_update(owners, 
 
     async def revoke():
         await client.service_revoke(first.id)
-        monkeypatch.setattr(Changes, "_reading", stale)
+        monkeypatch.setattr(ClusterChanges, "_reading", stale)
 
     async with connect(owners.scene) as client:
         first = await client.service_create(folder, **TERMS)
@@ -143,7 +143,7 @@ async def test_a_stale_quorum_hides_no_revocation_from_a_delayed_update(owners, 
 async def test_a_list_that_is_held_back_over_a_revocation_is_void(owners, folder, monkeypatch):
     async with connect(owners.scene) as client, connect(owners.scene) as other:
         await client.service_create(folder, **TERMS)
-        delay(monkeypatch, Changes, "enter", lambda: other.service_revoke("model"))
+        delay(monkeypatch, ClusterChanges, "enter", lambda: other.service_revoke("model"))
         await fails(Reason.REVOKED, client.service_create(folder, **TERMS))
         assert await (await ServiceListing.of(client._session)).services("model") == ()
         await client.service_create(folder, **TERMS)

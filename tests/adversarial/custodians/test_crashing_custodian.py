@@ -19,7 +19,7 @@ from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import UnavailableError
-from keyquorum_custodian.ceremonies.make import Shared
+from keyquorum_custodian.ceremonies.make import ShareStepAnswer
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.enrolment import initialise
 from keyquorum_custodian.keystore.store import Keystore
@@ -86,7 +86,7 @@ class Driver:
         self.envelope = committee.sign_plan(self.plan)
         self.id = self.plan.ceremony_id
         self.keys = {name: node.ceremonies.propose(self.envelope).statement for name, node in self.nodes.items()}
-        self.shared: dict[str, Shared] = {}
+        self.shared: dict[str, ShareStepAnswer] = {}
         self.commitments: list[bytes] = []
         self.certificate = b""
 
@@ -103,7 +103,7 @@ class Driver:
         request = pb.ShareRequest(ceremony_id=self.id, keys=keys)
         answer = await custodian.call(lambda channel: rpc.CeremoniesStub(channel).Share(request, timeout=10))
         parts = tuple(SealedPart(getattr(part, "from"), part.to, part.sealed) for part in answer.parts)
-        self.shared = {ME: Shared(answer.header, parts)}
+        self.shared = {ME: ShareStepAnswer(answer.header, parts)}
         self.shared |= {name: node.ceremonies.share(self.id, keys) for name, node in self.nodes.items()}
 
     async def _deliver(self, custodian: MortalCustodian) -> None:

@@ -17,7 +17,7 @@ import pytest
 
 from keyquorum_core.backup.checks import BackupCheck
 from keyquorum_core.backup.file import BackupReader, BackupStatement, BackupWriter
-from keyquorum_core.backup.records import SHAPES, Record
+from keyquorum_core.backup.records import SHAPES, BackupBodyRecord
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.config import load_config
@@ -36,15 +36,15 @@ FOLLOWS = {"seeds": "epoch", "content": "change"}
 """A record of these kinds comes directly after the one to which it belongs."""
 
 MADE_UP = [
-    Record("tpm", {"ak": "ab" * 32}, b"{}"),
-    Record("evidence", {"sha256": hashlib.sha256(b"evidence").hexdigest()}, b"evidence"),
-    Record("quarantine", {"evidence_sha256": "", "job_id": "", "lifted_at": 0, "message": "m", "raised_at": 1,
+    BackupBodyRecord("tpm", {"ak": "ab" * 32}, b"{}"),
+    BackupBodyRecord("evidence", {"sha256": hashlib.sha256(b"evidence").hexdigest()}, b"evidence"),
+    BackupBodyRecord("quarantine", {"evidence_sha256": "", "job_id": "", "lifted_at": 0, "message": "m", "raised_at": 1,
                           "reason": "EVIDENCE", "why": ""}, b'["worker:ab"]'),
-    Record("lease", {"epoch": 1, "granted_at": 1, "job_id": "a" * 26, "key_id": "key-1", "recipient_sha256": "ab" * 32,
+    BackupBodyRecord("lease", {"epoch": 1, "granted_at": 1, "job_id": "a" * 26, "key_id": "key-1", "recipient_sha256": "ab" * 32,
                      "renewals": 0, "revoked": "", "until": 2}, b"{}"),
-    Record("alarm", {"cleared_at": 0, "evidence": "ab" * 32, "kind": "fork", "raised_at": 1, "why": ""},
+    BackupBodyRecord("alarm", {"cleared_at": 0, "evidence": "ab" * 32, "kind": "fork", "raised_at": 1, "why": ""},
            b"\0\0\0\1xy"),
-    Record("accusation", {"ceremony_id": "0c" * 16, "custodian": "de-1", "found_at": 1, "what": "w"}, b"\0\0\0\1xy"),
+    BackupBodyRecord("accusation", {"ceremony_id": "0c" * 16, "custodian": "de-1", "found_at": 1, "what": "w"}, b"\0\0\0\1xy"),
 ]  # fmt: skip
 
 
@@ -80,13 +80,13 @@ def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
 
 
 @pytest.fixture(scope="module")
-def honest(committee: Committee) -> tuple[list[Record], BackupStatement]:
+def honest(committee: Committee) -> tuple[list[BackupBodyRecord], BackupStatement]:
     reader = BackupReader(io.BytesIO(back_up(committee, ME)))
     records = list(reader.records(KEY))
     return records, reader.statement
 
 
-def signed(committee: Committee, records: Iterable[Record], statement: BackupStatement) -> bytes:
+def signed(committee: Committee, records: Iterable[BackupBodyRecord], statement: BackupStatement) -> bytes:
     """Return a backup of these records, signed like the custodian's own machine would sign it."""
     sink = io.BytesIO()
     writer = BackupWriter(sink, [KEY.public], cluster=statement.cluster, custodian=ME)
@@ -133,7 +133,7 @@ def restored(committee: Committee, data: bytes, folder: Path) -> bool:
     return True
 
 
-Honest = tuple[list[Record], BackupStatement]
+Honest = tuple[list[BackupBodyRecord], BackupStatement]
 
 
 def test_the_same_record_twice_is_refused_where_it_may_stand_but_once(
@@ -166,7 +166,7 @@ def test_an_emptied_member_is_refused_where_it_means_something(committee: Commit
     passes: dict[str, set[str]] = {}
     for record in [*records, *MADE_UP]:
         base = [*records, *([] if record in records else [record])]
-        changed: dict[str, Record] = {}
+        changed: dict[str, BackupBodyRecord] = {}
         for name, value in record.members.items():
             with contextlib.suppress(MalformedError):
                 changed[name] = replace(record, members={**record.members, name: 0 if isinstance(value, int) else ""})

@@ -157,7 +157,7 @@ def test_a_release_that_is_decided_late_does_not_undo_a_later_notice_that_was_on
     read(committee, keep, files, until=committee.clock.now + 100 * DAY if keep == POSTPONE else 0)
     if where == "in this log":
         witness.update(log.update(witness.size, cosigned=of_the_release))
-        assert committee.nodes["ch-1"].changes.decided_size == log.size - 1
+        assert committee.nodes["ch-1"].changes.committed_size == log.size - 1
     else:
         continue_with(committee, changes)
     assert keeping(committee) == set(committee.ids)

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
@@ -120,7 +120,7 @@ def test_a_reset_disk_counts_as_corrupt_until_it_has_caught_up(scene, tmp_path):
     log.enter(ending)
     vouch(committee, [ME, honest, *corrupt])
     digest = name_of(ending).digest
-    assert ask(committee, changes=[digest]).confirmation(digest).outcome is Outcome.DECIDED
+    assert ask(committee, changes=[digest]).confirmation(digest).outcome is ChangeOutcome.DECIDED
     reset_disk(committee, copy)
     committee.clock.now += 3 * DAY
     vouch(committee, [ME, away], corrupt, fork)

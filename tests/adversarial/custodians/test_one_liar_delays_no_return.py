@@ -76,7 +76,7 @@ async def test_a_bad_testimony_only_makes_its_author_missing(committee, monkeypa
         link("is-1", Testify=testify(honest)),
     ]
     fanout = SimpleNamespace(roster=committee.roster, links={each.id: each for each in links})
-    vouching = rejoin.Vouching(fanout, committee.clock)
+    vouching = rejoin.RejoinRelay(fanout, committee.clock)
     await vouching.vouch("ch-1")
     assert (carried[0].testimonies, carried[0].documents) == ([honest], [])
     assert "the recovery statement of no-1 is missing" in restored.restoration.waits_for

@@ -15,7 +15,7 @@ import pytest
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.enrolment import TLS_CERTIFICATE
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.renewal import newest_roster, prepare
 from keyquorum_custodian.server.sealed_node import open_sealed
 from tests.support.bed.committee import found_committee
@@ -153,7 +153,7 @@ def test_while_they_are_taken_into_use(committee: Committee) -> None:
         assert not (folder / "next").exists()
         assert not [path.name for path in folder.iterdir() if path.name.startswith(".")]
 
-    def check(node: Node, identity: object, certificate: str) -> None:
+    def check(node: CustodianNode, identity: object, certificate: str) -> None:
         assert node.keystore.identity().public == identity
         assert node.tls_identity.certificate.decode() == certificate
         assert matching(node.tls_identity)

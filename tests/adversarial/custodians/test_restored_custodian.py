@@ -16,15 +16,15 @@ from keyquorum_core.backup.testimony import (
     NONCE_LIFETIME,
     TESTIMONY_TYPE,
     TESTIMONY_TYPE_2,
-    Known,
+    CustodianKnowledge,
     KnownEpoch,
     sign_testimony,
 )
-from keyquorum_core.backup.testimony import Testimony as Said
+from keyquorum_core.backup.testimony import RecoveryStatement as Said
 from keyquorum_core.crypto.signing import Identity, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.offload import at_once
 from tests.support.bed.committee import found_committee
 from tests.support.bed.operator_changes import operators_change
@@ -64,7 +64,7 @@ def refused(action: Callable[[], object], reason: Reason, match: str | None = No
     return caught.value
 
 
-def brought_back(committee: Committee, backup: bytes = b"", rosters: Mapping[int, bytes] = {}) -> Node:
+def brought_back(committee: Committee, backup: bytes = b"", rosters: Mapping[int, bytes] = {}) -> CustodianNode:
     """Return the custodian restored, enrolled and approved, but not yet proved.
 
     ``rosters`` are the versions between the backup's roster and the current one.
@@ -152,25 +152,27 @@ def test_too_few_the_same_twice_strangers_and_old_answers_are_refused(committee:
     refused(lambda: vouch(b"x" * 32, said), Reason.STALE)
     elsewhere = [committee.nodes[name].restoration.testify("no-1", nonce, {})[0] for name in ("de-1", "fr-1", "is-1")]
     refused(lambda: vouch(nonce, elsewhere), Reason.RESTORED, "another custodian")
-    mine = sign_testimony(_testimony(committee, ME, nonce), node.keystore.identity())
+    mine = sign_testimony(_recovery_statement(committee, ME, nonce), node.keystore.identity())
     refused(lambda: vouch(nonce, [*said[:3], mine]), Reason.RESTORED, "for itself")
-    forged = sign_testimony(_testimony(committee, "is-1", nonce), Identity.generate())
+    forged = sign_testimony(_recovery_statement(committee, "is-1", nonce), Identity.generate())
     refused(lambda: vouch(nonce, [*said[:2], forged, said[3]]), Reason.SIGNATURE)
-    stranger = sign_testimony(_testimony(committee, "jp-1", nonce), Identity.generate())
+    stranger = sign_testimony(_recovery_statement(committee, "jp-1", nonce), Identity.generate())
     refused(lambda: vouch(nonce, [*said, stranger]), Reason.UNKNOWN_CUSTODIAN)
     assert node.restore_state.restored
     vouch(nonce, said)
     assert not node.restore_state.restored
 
 
-def _testimony(committee: Committee, name: str, nonce: bytes, **known: object) -> Said:
+def _recovery_statement(committee: Committee, name: str, nonce: bytes, **known: object) -> Said:
     base = committee.nodes["de-1"].restoration.known()
     return Said(name, ME, nonce.hex(), int(committee.clock()), False, dataclasses.replace(base, **known))  # type: ignore[arg-type]
 
 
 def _lie(committee: Committee, name: str, nonce: bytes, **known: object) -> bytes:
     """A testimony that its author really signed."""
-    return sign_testimony(_testimony(committee, name, nonce, **known), committee.nodes[name].keystore.identity())
+    return sign_testimony(
+        _recovery_statement(committee, name, nonce, **known), committee.nodes[name].keystore.identity()
+    )
 
 
 def test_an_answer_that_came_too_late_is_refused(original: Committee, tmp_path: Path) -> None:
@@ -293,7 +295,7 @@ def test_one_lying_peer_may_stop_it_and_no_more(committee: Committee) -> None:
         lie = _lie(committee, "de-1", nonce, **known)
         refused(lambda lie=lie: node.restoration.vouch(nonce, [lie, *three]), Reason.RESTORED, said)  # type: ignore[misc]
     # A custodian that testifies less than it knows does not weaken the others' testimony.
-    nothing = Known(truth.roster_version, truth.roster_digest, {}, {}, truth.log, signed={})
+    nothing = CustodianKnowledge(truth.roster_version, truth.roster_digest, {}, {}, truth.log, signed={})
     silent = sign_testimony(
         Said("de-1", ME, nonce.hex(), NOW, False, nothing), committee.nodes["de-1"].keystore.identity()
     )

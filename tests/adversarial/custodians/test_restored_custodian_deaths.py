@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
 from tests.support.bed.committee import found_committee
@@ -80,7 +80,7 @@ def look(committee: Committee, *, proved: bool) -> None:
     committee.nodes.pop(ME).close()
 
 
-def released(committee: Committee, node: Node, key_id: str) -> Reason | None:
+def released(committee: Committee, node: CustodianNode, key_id: str) -> Reason | None:
     envelope = sign_manifest(committee.manifest(key_id=key_id), committee.owner.identity)
     request = committee.owner_request(envelope, key_id=key_id)
     try:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.decided import CommitDeclaration
 from keyquorum_core.changes.rules import next_history
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -151,7 +151,9 @@ def test_only_a_quorum_of_its_own_roster_confirms_this_history_to_a_newcomer(fiv
     else:
         history = next_history(history, b"another change")
     for name in signers[lie]:
-        five.ledger.enter(Decided(history, keys[name].public.fingerprint).sign(keys[name], five.roster, five.clock.now))
+        five.ledger.enter(
+            CommitDeclaration(history, keys[name].public.fingerprint).sign(keys[name], five.roster, five.clock.now)
+        )
     vouch(five)
     assert not serving(five, DECEIVED)
 
@@ -218,7 +220,7 @@ def test_a_confirmation_counts_only_with_a_cosignature(five):
     vouch(five, ["no-1"])
     history = five.nodes["no-1"].changes.history
     for key in keys.values():
-        five.ledger.enter(Decided(history, key.public.fingerprint).sign(key, five.roster, five.clock.now))
+        five.ledger.enter(CommitDeclaration(history, key.public.fingerprint).sign(key, five.roster, five.clock.now))
     next_roster(five, add=("se-1", "SE"))
     vouch(five, ["se-1", *DECEIVED], CORRUPT)
     assert not serving(five, ["se-1"])

@@ -15,7 +15,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, Unavaila
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release import answers as answers_module
-from keyquorum_core.release.protocol import Leaf, share_info, sign_answer
+from keyquorum_core.release.protocol import ReleaseEntry, share_info, sign_answer
 from keyquorum_core.release.slot_answers import SlotAnswers
 from keyquorum_core.release.slots import new_slots, require_room, split
 from keyquorum_custodian.trust.data_notices import dependents
@@ -61,9 +61,9 @@ def collect(committee, request, names=None, wanted=(), liars=(), lie=lambda shar
     asked, recipient = logged(committee, request), committee.owner.recipient
     answers = SlotAnswers(request, committee.roster, committee.quorum, recipient, clock=committee.clock, wanted=wanted)
     answers.ask()
-    answers.take_leaf(asked.leaf, b"")
+    answers.take_entry(asked.leaf, b"")
     for name in committee.ids if names is None else names:
-        node, leaf = committee.nodes[name], Leaf.parse(asked.leaf).hash()
+        node, leaf = committee.nodes[name], ReleaseEntry.parse(asked.leaf).hash()
         answer, window = node.gate.release(asked), node.windows.current()
         if name in liars:
             info = share_info(leaf, name, recipient.public)

@@ -10,7 +10,7 @@ import pytest
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest, open_gift
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -33,7 +33,7 @@ def fetch(committee, clock, thief, target, epoch=2):
     key, stolen, errors = RecipientKey.generate(), {}, set()
     wanted = RebuildRequest(repair.plan.digest, target, key.public, int(clock()))
     asked = sign(thief.keystore.identity(), REBUILD_REQUEST_TYPE, wanted.to_payload())
-    for name in repair.givers:
+    for name in repair.previous_owners:
         try:
             approve(committee, name, repair.envelope, repair.certificate)  # the admin sees the real keys
             repair.propose_one(name)
@@ -65,7 +65,7 @@ def test_a_copy_fetches_the_seeds_of_later_epochs_only_until_the_keys_are_renewe
         Make.rotate(committee, "key-1").activate()
         assert fetch(committee, clock, thief, "no-1", epoch=3) == ({}, {Reason.SIGNATURE})
         assert fetch(committee, clock, thief, "no-1", epoch=2) == ({}, {Reason.CEREMONY})
-        replacement = Rebuild(committee, "key-1", 2, "no-1", kind=Kind.REPLACE)
+        replacement = Rebuild(committee, "key-1", 2, "no-1", kind=CeremonyKind.REPLACE)
         refused(Reason.APPROVAL, replacement.propose_one, "ch-1")
         assert derived(committee, 3) not in (derived(committee, 1), derived(committee, 2))
         thief.close()
@@ -113,7 +113,7 @@ def test_a_copy_that_answers_and_cosigns_counts_for_nobody_who_has_the_new_roste
         binding = JobBinding(job_id(payload(wanted)), subject(payload(wanted)), "key-1", 1)
         for roster, counts in ((before, ["no-1"]), (committee.roster, [])):
             answers = Answers(binding, roster, committee.quorum, committee.owner.recipient, "owner", clock=clock)
-            answers.take_leaf(request.leaf, committee.ledger.shown(request.leaf))
+            answers.take_entry(request.leaf, committee.ledger.shown(request.leaf))
             answers.take(answer, window)
             assert answers.answered == counts
         assert answers.rejected["no-1"].reason is Reason.SIGNATURE

@@ -14,7 +14,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import Combiner
 from keyquorum_core.job import manifest
-from keyquorum_core.release.protocol import Leaf, open_share
+from keyquorum_core.release.protocol import ReleaseEntry, open_share
 from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make
 
@@ -50,7 +50,7 @@ def test_g1_nothing_a_custodian_says_holds_a_seed_a_part_a_contribution_or_a_key
             for name, node in nodes.items():
                 answer = node.gate.release(request)
                 said += [answer.sealed, answer.signature, node.windows.current().statement]
-                opened = open_share(answer, recipient, Leaf.parse(request.leaf).hash(), quorum).contributions
+                opened = open_share(answer, recipient, ReleaseEntry.parse(request.leaf).hash(), quorum).contributions
                 secrets |= {f"contribution {index}": value for index, value in opened.items()}
                 combiner.add(name, opened)
             key = combiner.conclude().key

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from keyquorum_admission.review import Seat
+from keyquorum_admission.review import Webhook
 from tests.support.samples.admission import (
     APP_IMAGE,
     CONFIG,
@@ -283,7 +283,7 @@ RENAMED = {"a_worker_of_another_name", "a_worker_that_only_initialises"}
 
 def test_what_every_attack_starts_from_passes() -> None:
     for kind in KINDS:
-        assert rules(ask(Seat.VALIDATE, review(completed(wrap(kind, pod()))))) == set()
+        assert rules(ask(Webhook.VALIDATE, review(completed(wrap(kind, pod()))))) == set()
 
 
 @pytest.mark.slow
@@ -293,7 +293,7 @@ def test_refused(attack: str, kind: str) -> None:
     rule, change = ATTACKS[attack]
     tried = completed(wrap(kind, pod()))
     change(spec_of(tried))
-    given = ask(Seat.VALIDATE, review(tried))
+    given = ask(Webhook.VALIDATE, review(tried))
     if kind != "Pod" and attack in ABSENT:  # a template is judged by the pods that it gives
         assert rules(given) == set()
         return
@@ -312,12 +312,12 @@ def test_mutation_does_not_make_an_attack_pass(attack: str) -> None:
     rule, change = ATTACKS[attack]
     tried = completed(pod())
     change(spec_of(tried))
-    mutated = ask(Seat.MUTATE, review(tried))
+    mutated = ask(Webhook.MUTATE, review(tried))
     if not mutated.document["response"]["allowed"]:
         assert rules(mutated) == {rule}
         return
     after = apply_patch(tried, patch_of(mutated))
-    verdict = rules(ask(Seat.VALIDATE, review(after)))
+    verdict = rules(ask(Webhook.VALIDATE, review(after)))
     if attack in ABSENT:
         assert verdict == set()
         assert after["spec"]["runtimeClassName"] == "kata-qemu-snp"
@@ -339,20 +339,20 @@ def test_mutation_does_not_make_an_attack_pass(attack: str) -> None:
 def test_the_runtime_cannot_be_reconfigured(annotation: str) -> None:
     tried = completed(pod())
     tried["metadata"]["annotations"][annotation] = "agent.debug_console agent.log=debug"
-    assert rules(ask(Seat.VALIDATE, review(tried))) == {"RUNTIME_ANNOTATION"}
+    assert rules(ask(Webhook.VALIDATE, review(tried))) == {"RUNTIME_ANNOTATION"}
 
 
 def test_the_one_annotation_that_is_configured_is_let_through() -> None:
     tried = completed(pod())
     tried["metadata"]["annotations"]["io.katacontainers.config.hypervisor.cc_init_data"] = "H4sI"
-    assert rules(ask(Seat.VALIDATE, review(tried))) == set()
+    assert rules(ask(Webhook.VALIDATE, review(tried))) == set()
 
 
 def test_apparmor_cannot_be_switched_off_by_annotation() -> None:
     tried = completed(pod())
     name = "container.apparmor.security.beta.kubernetes.io/keyquorum-worker"
     tried["metadata"]["annotations"][name] = "unconfined"
-    assert rules(ask(Seat.VALIDATE, review(tried))) == {"PRIVILEGE"}
+    assert rules(ask(Webhook.VALIDATE, review(tried))) == {"PRIVILEGE"}
 
 
 def test_another_job_than_the_annotation_says() -> None:
@@ -361,14 +361,14 @@ def test_another_job_than_the_annotation_says() -> None:
     tried = completed(tried)
     assert tried["spec"]["containers"][0]["args"][-1] == "a" * 26
     tried["metadata"]["annotations"]["compute.secure/job-id"] = "b" * 26
-    assert rules(ask(Seat.VALIDATE, review(tried))) == {"WORKER"}
+    assert rules(ask(Webhook.VALIDATE, review(tried))) == {"WORKER"}
 
 
 @pytest.mark.parametrize("job", ["--help", "A" * 26, "a" * 25, "", "../../etc/passwd"])
 def test_a_job_id_that_is_something_else(job: str) -> None:
     tried = pod()
     tried["metadata"]["annotations"]["compute.secure/job-id"] = job
-    assert rules(ask(Seat.VALIDATE, review(completed(tried)))) == {"WORKER"}
+    assert rules(ask(Webhook.VALIDATE, review(completed(tried)))) == {"WORKER"}
 
 
 def test_images_beside_the_agent_can_be_held_to_a_list() -> None:
@@ -377,9 +377,9 @@ def test_images_beside_the_agent_can_be_held_to_a_list() -> None:
     tried = pod(containers=[OWN])
     tried["metadata"]["annotations"]["compute.secure/service"] = "alice/model"
     tried = completed(tried)
-    assert rules(ask(Seat.VALIDATE, review(tried), only)) == set()
+    assert rules(ask(Webhook.VALIDATE, review(tried), only)) == set()
     tried["spec"]["containers"][0]["image"] = "registry.example/app@sha256:" + "c1" * 32
-    assert rules(ask(Seat.VALIDATE, review(tried), only)) == {"IMAGE"}
+    assert rules(ask(Webhook.VALIDATE, review(tried), only)) == {"IMAGE"}
 
 
 # the mark
@@ -391,7 +391,7 @@ def test_the_mark_cannot_be_removed(kind: str) -> None:
     after = copy.deepcopy(before)
     for metadata in metadata_of(after):
         metadata.get("annotations", {}).pop(MARK, None)
-    for seat in Seat:
+    for seat in Webhook:
         assert "MARK" in rules(ask(seat, review(after, "UPDATE", before)))
 
 
@@ -401,7 +401,7 @@ def test_the_mark_cannot_be_set_false(kind: str) -> None:
     after = copy.deepcopy(before)
     for metadata in metadata_of(after):
         metadata["annotations"] = {MARK: "false"}
-    assert "MARK" in rules(ask(Seat.VALIDATE, review(after, "UPDATE", before)))
+    assert "MARK" in rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before)))
 
 
 def metadata_of(of: Object) -> list[Object]:
@@ -418,7 +418,7 @@ def test_the_mark_cannot_be_taken_off_a_deployment_whose_template_keeps_it() -> 
     before = completed(marked)
     after = copy.deepcopy(before)
     after["metadata"]["labels"] = {}
-    assert rules(ask(Seat.VALIDATE, review(after, "UPDATE", before))) == {"MARK"}
+    assert rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before))) == {"MARK"}
 
 
 @pytest.mark.parametrize("value", ["True", "TRUE", "yes", "1", "", " true", "true ", "truе"])
@@ -426,7 +426,7 @@ def test_the_mark_cannot_be_taken_off_a_deployment_whose_template_keeps_it() -> 
 def test_another_value_of_the_mark_is_refused_and_not_taken_for_no(value: str, where: str) -> None:
     tried = pod(marked=False)
     tried["metadata"].setdefault(where, {})[MARK] = value
-    for seat in Seat:
+    for seat in Webhook:
         assert rules(ask(seat, review(tried))) >= {"MARK"}
 
 
@@ -434,18 +434,18 @@ def test_a_label_that_says_true_is_not_undone_by_an_annotation() -> None:
     tried = completed(pod())
     tried["metadata"]["labels"][MARK] = "true"
     tried["metadata"]["annotations"][MARK] = "false"
-    assert rules(ask(Seat.VALIDATE, review(tried))) == {"MARK"}
+    assert rules(ask(Webhook.VALIDATE, review(tried))) == {"MARK"}
 
 
 def test_a_pod_cannot_opt_out_of_its_namespace() -> None:
     tried = pod(marked=False)
     tried["metadata"]["annotations"][MARK] = "false"
-    assert rules(ask(Seat.VALIDATE, review(tried))) == set()
-    assert "MARK" in rules(ask(Seat.VALIDATE_REQUIRED, review(tried)))
+    assert rules(ask(Webhook.VALIDATE, review(tried))) == set()
+    assert "MARK" in rules(ask(Webhook.VALIDATE_REQUIRED, review(tried)))
 
 
 def test_an_unmarked_pod_in_a_namespace_that_requires_it_is_refused_even_when_mutation_did_not_run() -> None:
-    assert {"MARK", "WORKER", "RUNTIME_CLASS"} <= rules(ask(Seat.VALIDATE_REQUIRED, review(pod(marked=False))))
+    assert {"MARK", "WORKER", "RUNTIME_CLASS"} <= rules(ask(Webhook.VALIDATE_REQUIRED, review(pod(marked=False))))
 
 
 @pytest.mark.parametrize("kind", [each for each in KINDS if each != "Pod"])
@@ -453,25 +453,25 @@ def test_a_mark_on_the_workload_alone_reaches_its_pods(kind: str) -> None:
     """If the template lacked the mark, its pods would not be checked."""
     tried = wrap(kind, pod(marked=False))
     tried["metadata"]["labels"] = {MARK: "true"}
-    assert "MARK" in rules(ask(Seat.VALIDATE, review(tried)))
+    assert "MARK" in rules(ask(Webhook.VALIDATE, review(tried)))
     spec_of(tried)["containers"] = []
     after = completed(tried)
     assert metadata_of(after)[-1]["annotations"][MARK] == "true"
-    assert rules(ask(Seat.VALIDATE, review(after))) == set()
+    assert rules(ask(Webhook.VALIDATE, review(after))) == set()
 
 
 def test_a_mark_on_a_cron_jobs_job_counts() -> None:
     tried = wrap("CronJob", pod(marked=False))
     tried["spec"]["jobTemplate"]["metadata"] = {"annotations": {MARK: "true"}}
-    assert {"MARK", "UNGATED"} == rules(ask(Seat.VALIDATE, review(tried)))
+    assert {"MARK", "UNGATED"} == rules(ask(Webhook.VALIDATE, review(tried)))
 
 
 def test_marking_a_running_plain_pod_does_not_make_it_attested() -> None:
     before = pod(marked=False)
     after = copy.deepcopy(before)
     after["metadata"]["annotations"][MARK] = "true"
-    assert not patch_of(ask(Seat.MUTATE, review(after, "UPDATE", before)))
-    assert "WORKER" in rules(ask(Seat.VALIDATE, review(after, "UPDATE", before)))
+    assert not patch_of(ask(Webhook.MUTATE, review(after, "UPDATE", before)))
+    assert "WORKER" in rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before)))
 
 
 def test_a_namespaces_mark_cannot_be_taken_back_or_misspelt() -> None:
@@ -479,7 +479,7 @@ def test_a_namespaces_mark_cannot_be_taken_back_or_misspelt() -> None:
         return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "jobs", **metadata}}
 
     marked = namespace(labels={MARK: "true"})
-    for seat in Seat:
+    for seat in Webhook:
         assert rules(ask(seat, review(marked))) == set()
         assert rules(ask(seat, review(marked, "UPDATE", namespace()))) == set()
         assert rules(ask(seat, review(namespace(), "UPDATE", marked))) == {"MARK"}
@@ -496,23 +496,23 @@ def test_a_debug_container_through_the_subresource() -> None:
     after = copy.deepcopy(before)
     after["spec"]["ephemeralContainers"] = [{**CONTAINER, "targetContainerName": "keyquorum-worker"}]
     asked = review(after, "UPDATE", before, subResource="ephemeralcontainers")
-    assert rules(ask(Seat.VALIDATE, asked)) == {"EPHEMERAL_CONTAINER"}
+    assert rules(ask(Webhook.VALIDATE, asked)) == {"EPHEMERAL_CONTAINER"}
 
 
 def test_another_image_for_a_running_worker() -> None:
     before = completed(pod())
     after = copy.deepcopy(before)
     worker_of(after["spec"])["image"] = "registry.example/keyquorum-worker:latest"
-    assert rules(ask(Seat.VALIDATE, review(after, "UPDATE", before))) == {"IMAGE"}
+    assert rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before))) == {"IMAGE"}
 
 
 def test_a_pod_that_was_scheduled_may_name_its_node_and_cannot_move() -> None:
     before = completed(pod())
     before["spec"]["nodeName"] = "snp-1"
     after = copy.deepcopy(before)
-    assert rules(ask(Seat.VALIDATE, review(after, "UPDATE", before))) == set()
+    assert rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before))) == set()
     after["spec"]["nodeName"] = "plain-1"
-    assert rules(ask(Seat.VALIDATE, review(after, "UPDATE", before))) == {"NODE_NAME"}
+    assert rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before))) == {"NODE_NAME"}
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -522,12 +522,12 @@ def test_an_object_on_its_way_out_is_let_go_unless_its_pod_changes(kind: str) ->
     after = copy.deepcopy(before)
     after["metadata"]["finalizers"] = []
     metadata_of(after)[-1].setdefault("annotations", {})["io.katacontainers.config.agent.debug"] = "1"
-    assert "RUNTIME_ANNOTATION" in rules(ask(Seat.VALIDATE, review(after, "UPDATE", before)))
+    assert "RUNTIME_ANNOTATION" in rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before)))
     for each in (before, after):
         each["metadata"]["deletionTimestamp"] = "2026-03-01T00:00:00Z"
-    assert rules(ask(Seat.VALIDATE, review(after, "UPDATE", before))) == set()
+    assert rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before))) == set()
     spec_of(after)["hostPID"] = True
-    assert "HOST" in rules(ask(Seat.VALIDATE, review(after, "UPDATE", before)))
+    assert "HOST" in rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before)))
 
 
 def test_a_pod_from_before_its_namespace_was_marked_can_finish_and_not_change() -> None:
@@ -536,7 +536,7 @@ def test_a_pod_from_before_its_namespace_was_marked_can_finish_and_not_change() 
     before["metadata"]["finalizers"] = ["batch.kubernetes.io/job-tracking"]
     after = copy.deepcopy(before)
     after["metadata"]["finalizers"] = []
-    assert rules(ask(Seat.VALIDATE_REQUIRED, review(after, "UPDATE", before))) == set()
+    assert rules(ask(Webhook.VALIDATE_REQUIRED, review(after, "UPDATE", before))) == set()
     for change in (
         lambda of: of["metadata"]["labels"].update(app="another"),
         lambda of: of["metadata"].pop("annotations"),
@@ -546,20 +546,20 @@ def test_a_pod_from_before_its_namespace_was_marked_can_finish_and_not_change() 
     ):
         changed = copy.deepcopy(after)
         change(changed)
-        assert "WORKER" in rules(ask(Seat.VALIDATE_REQUIRED, review(changed, "UPDATE", before)))
+        assert "WORKER" in rules(ask(Webhook.VALIDATE_REQUIRED, review(changed, "UPDATE", before)))
 
 
 def test_a_deletion_date_of_the_callers_own_opens_nothing() -> None:
     tried = pod()
     tried["metadata"]["deletionTimestamp"] = "2026-03-01T00:00:00Z"
-    assert "WORKER" in rules(ask(Seat.VALIDATE, review(tried)))
+    assert "WORKER" in rules(ask(Webhook.VALIDATE, review(tried)))
     before = pod(marked=False)
-    assert "WORKER" in rules(ask(Seat.VALIDATE, review(tried, "UPDATE", before)))
+    assert "WORKER" in rules(ask(Webhook.VALIDATE, review(tried, "UPDATE", before)))
 
 
 @pytest.mark.parametrize("subresource", ["exec", "attach", "portforward", "proxy"])
 def test_nobody_gets_into_pods_of_a_namespace_that_requires_attestation(subresource: str) -> None:
     options = {"apiVersion": "v1", "kind": "PodExecOptions", "command": ["sh"], "container": "keyquorum-worker"}
     asked = review(options, "CONNECT", subResource=subresource)
-    assert rules(ask(Seat.VALIDATE_REQUIRED, asked)) == {"SESSION"}
-    assert rules(ask(Seat.VALIDATE, asked)) == set()
+    assert rules(ask(Webhook.VALIDATE_REQUIRED, asked)) == {"SESSION"}
+    assert rules(ask(Webhook.VALIDATE, asked)) == set()

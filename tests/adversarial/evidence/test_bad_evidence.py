@@ -17,7 +17,7 @@ from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.tdx import judge_tdx
 from keyquorum_core.offline.verdicts.tpm2 import judge_tpm2
-from keyquorum_core.offline.verdicts.verdict import Verdict, judge_sev_snp
+from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict, judge_sev_snp
 from tests.support import vendor
 from tests.support.machines import soft_tpm
 from tests.support.vendors import intel_vendor, nitro_vendor, nvidia
@@ -28,12 +28,12 @@ SIGNED = {"sev-snp": "report", "tdx": "quote", "tpm2": "quote", "nvidia-gpu": "r
 every_type = pytest.mark.parametrize("kind", SIGNED)
 
 
-def refused(verdict: Verdict, reason: Reason) -> None:
+def refused(verdict: EvidenceVerdict, reason: Reason) -> None:
     assert (verdict.ok, verdict.reason) == (False, reason), verdict.detail
     assert verdict.detail.startswith(reason)
 
 
-def with_signed(kind: str, data: bytes) -> Verdict:
+def with_signed(kind: str, data: bytes) -> EvidenceVerdict:
     return OWN[kind]().with_part(SIGNED[kind], data)
 
 
@@ -147,7 +147,7 @@ def test_a_gpus_certificate_with_a_matching_name_and_another_key() -> None:
 # Time
 
 
-def at(kind: str, now: int) -> Verdict:
+def at(kind: str, now: int) -> EvidenceVerdict:
     genuine = OWN[kind]()
     return genuine.judge_then(genuine.parts, now)
 
@@ -186,7 +186,7 @@ def test_a_zero_chip_id_with_a_vcek() -> None:
     refused(snp.with_part("report", masked), Reason.CHIP_ID)
 
 
-def tpm(fields: soft_tpm.QuoteFields) -> Verdict:
+def tpm(fields: soft_tpm.QuoteFields) -> EvidenceVerdict:
     evidence = soft_tpm.evidence(fields=fields)
     return judge_tpm2(evidence.to_bytes(), now=0, enrolled_aks={soft_tpm.soft_key().fingerprint})
 

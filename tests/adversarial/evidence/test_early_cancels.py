@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from tests.support.bed.cluster import running_cluster, scene
 
 __all__ = ["running_cluster", "scene"]
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 async def test_a_cancel_in_the_first_moment_blocks_no_later_repair(scene, monkeypatch):
     server = scene.running.server
-    plan = await scene.plan(Kind.REPAIR, target="is-1", ordered_by=OrderedBy.POLICY)
+    plan = await scene.plan(CeremonyKind.REPAIR, target="is-1", ordered_by=OrderedBy.POLICY)
     await server.ceremonies._enter(plan, unsigned_plan(plan))
     read, task = server.database.read, asyncio.current_task()
 
@@ -33,7 +33,7 @@ async def test_a_cancel_in_the_first_moment_blocks_no_later_repair(scene, monkey
         lambda session: session.add(StaleRow(key_id="key-1", epoch=1, custodian="is-1", since=1, cause="lost"))
     )
     monkeypatch.setattr(server.tending, "_follow", follow := AsyncMock())
-    await server.tending._order(await server.ceremonies.key("key-1"), Kind.REPAIR, 1, target="is-1")
+    await server.tending._order(await server.ceremonies.key("key-1"), CeremonyKind.REPAIR, 1, target="is-1")
     assert follow.call_args.args[0].ceremony_id != plan.ceremony_id
 
 
@@ -41,7 +41,7 @@ async def test_a_cancel_in_the_first_moment_blocks_no_later_repair(scene, monkey
 @pytest.mark.parametrize("turns", [1, 2, 6])
 async def test_a_caller_that_cancels_and_hangs_up_leaves_no_one_waiting(scene, monkeypatch, turns):
     server = scene.running.server
-    plan = await scene.plan(Kind.REPAIR, target="is-1", ordered_by=OrderedBy.POLICY)
+    plan = await scene.plan(CeremonyKind.REPAIR, target="is-1", ordered_by=OrderedBy.POLICY)
     await server.ceremonies._enter(plan, unsigned_plan(plan))
     read, runs = server.database.read, []
 

@@ -15,7 +15,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 from tests.support.ceremonies import refused
 from tests.support.jobs.older_results import Robbed, mixed
 
@@ -48,7 +48,7 @@ def verify_delegates_job(site, signers, issuer):
         receipts=site.receipts_of(signers, job, leaf),
     )
     return verify_release(
-        outcome_from_wire(as_claimed(message)),
+        outcome_from_wire(as_unverified(message)),
         job=job.job_id,
         owner=owner,
         roster=site.committee.roster,

@@ -17,7 +17,7 @@ import pytest
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support import policies
 from tests.support.bed.committee import found_committee
@@ -33,7 +33,7 @@ VERSION = 5
 @dataclass
 class Target:
     committee: Committee
-    node: Node
+    node: CustodianNode
 
     @property
     def file(self) -> Path:

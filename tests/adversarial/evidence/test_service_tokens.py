@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum_core.attestation.azure.hcl import parse_hcl
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem
-from keyquorum_core.attestation.services import Service
+from keyquorum_core.attestation.services import AttestationService
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -31,7 +31,7 @@ def tokens(*texts):
 
 
 def required(*items, **service):
-    return appraised(*items, services=[Service.parse(service_json(**service))])
+    return appraised(*items, services=[AttestationService.parse(service_json(**service))])
 
 
 @pytest.mark.parametrize("alg", ["RS256", "PS384", "ES256"])
@@ -74,7 +74,7 @@ def test_a_token_replaces_nothing_and_cannot_be_avoided():
         appraised(
             report(),
             tokens(token()),
-            services=[Service.parse(service_json(issuer=x)) for x in (clouds.ISSUER, "second")],
+            services=[AttestationService.parse(service_json(issuer=x)) for x in (clouds.ISSUER, "second")],
         )
 
 
@@ -92,7 +92,7 @@ def test_a_custodian_that_starts_to_require_a_token_forgets_its_appraisals(tmp_p
         committee.nodes["ch-1"].gate.release(committee.worker_request(plain))
         committee.nodes.pop("ch-1").close()
         folder = committee.directory("ch-1")
-        config = replace(load_config(folder), attestation_services=(Service.parse(service_json()),))
+        config = replace(load_config(folder), attestation_services=(AttestationService.parse(service_json()),))
         (folder / "custodian.toml").write_text(render_config(config))
         assert load_config(folder) == config
         node = committee.open("ch-1")

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.collateral.folder import Folder
+from keyquorum.admin.collateral.folder import CollateralFolder
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -35,7 +35,7 @@ def prepare(me, key=None, **members):
 
 def deliver(me, key, appointment, version):
     bundle = sign_bundle(CUSTODIANS, {}, appointment, key, version=version, now=int(time.time()))
-    (Folder(me.facts.folder).bundles / "custodians.json").write_bytes(bundle)
+    (CollateralFolder(me.facts.folder).bundles / "custodians.json").write_bytes(bundle)
     me.run("collateral deliver {folder}")
     return bundle
 

@@ -19,10 +19,10 @@ pytestmark = pytest.mark.slow
 
 COPYING = """
 import os, pathlib, sys
-from keyquorum_custodian.ledger.copies import LeafCopies
+from keyquorum_custodian.ledger.copies import EntryCopies
 def memory():
     return int(pathlib.Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
-copies, end, before = LeafCopies(pathlib.Path(sys.argv[1])), 0, memory()
+copies, end, before = EntryCopies(pathlib.Path(sys.argv[1])), 0, memory()
 for count in range(200, 256):
     end = copies.keep("log", end, [bytes(4096)] * count)[1]
 print(memory() - before)
@@ -59,7 +59,7 @@ async def test_a_slow_answer_does_not_use_up_the_time_of_a_custodian_that_connec
     empty = SimpleNamespace(checkpoint=SimpleNamespace(size=0))
     log = Mock(keys=LogSigner.generate("demo/ledger").keys, newest=empty, size=0, gap=None)
     fanout = Mock(links=links, quorum=SimpleNamespace(is_qualified=lambda names: len(set(names)) >= 3))
-    opening = confirmation.Confirmation(log, Mock(latest=empty), fanout, Mock(), pass_on=AsyncMock())
+    opening = confirmation.NewestLogCheck(log, Mock(latest=empty), fanout, Mock(), pass_on=AsyncMock())
     await opening._look()
 
     async def slowly(*_, **__):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
@@ -77,13 +77,13 @@ def test_a_restored_custodians_policy_judges_a_newcomer_to_a_key_that_it_lacks(s
     )
     next_roster(committee, add=("us-1", "US"))
     vouch(committee)
-    refused(Reason.POLICY, Make.rotate(committee, "key-1", kind=Kind.GENERATE).propose_one, ME)
-    refused(Reason.POLICY, Make.rotate(committee, "key-2", kind=Kind.GENERATE).propose_one, ME)
+    refused(Reason.POLICY, Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE).propose_one, ME)
+    refused(Reason.POLICY, Make.rotate(committee, "key-2", kind=CeremonyKind.GENERATE).propose_one, ME)
 
 
 def test_an_admin_sees_the_fingerprint_of_each_new_holder(scene):
     committee = scene.committee
     next_roster(committee, add=("us-1", "US"))
     vouch(committee)
-    said = question(committee, ME, Make.rotate(committee, "key-1", kind=Kind.GENERATE))
+    said = question(committee, ME, Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE))
     assert [each.id for each in committee.roster.custodians if each.identity.fingerprint in said] == ["us-1"]

@@ -19,12 +19,12 @@ from keyquorum_core.ceremony.make import (
 )
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, parts_header, seal_parts
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import peek_payload, sign
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.ceremonies.make import Shared
+from keyquorum_custodian.ceremonies.make import ShareStepAnswer
 from tests.support.bed import cluster
 from tests.support.bed.ceremonies import with_coordinator
 from tests.support.bed.committee import found_committee
@@ -62,7 +62,7 @@ def others(committee):
 
 
 def reject_replacement(committee):
-    change = Rebuild(committee, "key-1", 2, NEW, kind=Kind.REPLACE)
+    change = Rebuild(committee, "key-1", 2, NEW, kind=CeremonyKind.REPLACE)
     for name in others(committee):
         refused(Reason.APPROVAL, change.propose_one, name)
         (row,) = asked(committee.nodes[name], "replace")
@@ -83,7 +83,9 @@ def rotate_with_copied_commitments(committee):
     make.propose()
     keys = {name: CeremonyKey.parse(peek_payload(each, CEREMONY_KEY_TYPE, "key")) for name, each in make.keys.items()}
     sealed = seal_parts(plan, NEW, new_parts(plan.quorum, NEW, os.urandom), keys)
-    make.shared[NEW] = Shared(sign(identity, PARTS_TYPE, parts_header(plan, NEW, keys, sealed).to_payload()), sealed)
+    make.shared[NEW] = ShareStepAnswer(
+        sign(identity, PARTS_TYPE, parts_header(plan, NEW, keys, sealed).to_payload()), sealed
+    )
     make.share()
     said = [json.loads(peek_payload(make.deliver_one(name), COMMITMENTS_TYPE, "them")) for name in others(committee)]
     values = dict(pair for each in said for pair in each["commitments"])
@@ -133,7 +135,7 @@ async def test_an_honest_coordinator_repairs_no_replacement_without_admins(tmp_p
 def test_no_order_calls_a_real_key_a_canary(tmp_path):
     with replaced(tmp_path, 3) as committee:
         false = KeyPolicy(canary=True)
-        replacement = Rebuild(committee, "key-1", 2, NEW, kind=Kind.REPLACE, policy=false)
+        replacement = Rebuild(committee, "key-1", 2, NEW, kind=CeremonyKind.REPLACE, policy=false)
         for order in (replacement, Destroy(committee, "key-1", 2, policy=false)):
             assert "policy" in refused(Reason.CEREMONY, order.propose_one, "ch-1").message
 
@@ -160,7 +162,7 @@ def test_a_renewal_shows_the_keys_of_a_rejected_replacement(tmp_path, rotate):
     with replaced(tmp_path, 5) as committee:
         reject_replacement(committee)
         rotate(committee)
-        renewal = Make.rotate(committee, "key-1", kind=Kind.GENERATE)
+        renewal = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE)
         for name in committee.ids:
             approve(committee, name, renewal.envelope)
         enter(committee, renewal.confirm().certificate)

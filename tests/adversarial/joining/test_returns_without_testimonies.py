@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason
@@ -59,7 +59,7 @@ def test_a_return_without_a_testimony_undoes_no_decided_withdrawal(scene, count)
     c.ledger.enter(ending)
     vouch(c, [ME, honest], [liar])  # the witnesses never see it
     digest = name_of(ending).digest
-    assert ask(c, changes=[digest], names=[ME, honest]).confirmation(digest).outcome is Outcome.DECIDED
+    assert ask(c, changes=[digest], names=[ME, honest]).confirmation(digest).outcome is ChangeOutcome.DECIDED
     c.ledger = fork
     restore_beside(c, backup, liar)
     for _ in range(6):

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
@@ -28,7 +28,7 @@ def test_an_absent_custodians_admin_sees_that_a_key_becomes_weaker(scene):
     committee, lax = scene.committee, KeyPolicy(recoverable=True)
     complete(Make(committee, committee.plan("key-2", policy=lax)))
     complete(Make.rotate(committee, "key-2", present=committee.ids[1:], policy=KeyPolicy()))
-    weaker = Make.rotate(committee, "key-2", kind=Kind.GENERATE, policy=lax)
+    weaker = Make.rotate(committee, "key-2", kind=CeremonyKind.GENERATE, policy=lax)
     assert "recoverable" in question(committee, committee.ids[1], weaker)
     assert "recoverable" in question(committee, ME, weaker)
 
@@ -38,11 +38,11 @@ def test_a_restored_custodian_does_not_call_an_existing_key_new(scene):
     backup = restoring.back_up(committee, ME)
     complete(Make(committee, committee.plan("key-2")))
     restore(scene, backup)
-    assert "a new key" not in question(committee, ME, Make.rotate(committee, "key-2", kind=Kind.GENERATE))
+    assert "a new key" not in question(committee, ME, Make.rotate(committee, "key-2", kind=CeremonyKind.GENERATE))
 
 
 def test_an_admin_sees_a_keys_policy_in_ordinary_units(scene):
-    make = Make.rotate(scene.committee, "key-1", kind=Kind.GENERATE, policy=KeyPolicy(retain_seconds=3 * DAY))
+    make = Make.rotate(scene.committee, "key-1", kind=CeremonyKind.GENERATE, policy=KeyPolicy(retain_seconds=3 * DAY))
     assert "3 d" in question(scene.committee, ME, make)
 
 
@@ -54,7 +54,7 @@ def test_an_absent_custodians_policy_sees_the_age_of_the_epoch_in_force(scene):
     enter(committee, operators_change(committee, "policy", bundle.body()))
     committee.clock.now += 100
     complete(Make.rotate(committee, "key-2", present=committee.ids[1:]))
-    again = Make.rotate(committee, "key-2", kind=Kind.GENERATE)
+    again = Make.rotate(committee, "key-2", kind=CeremonyKind.GENERATE)
     refused(Reason.POLICY, again.propose_one, committee.ids[1])
     refused(Reason.POLICY, again.propose_one, ME)
 

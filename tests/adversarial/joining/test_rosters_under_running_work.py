@@ -8,8 +8,8 @@ import pytest
 
 import keyquorum.aio
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
@@ -41,7 +41,7 @@ async def test_a_running_client_reads_data_of_a_roster_that_its_copied_profile_s
     folder = scene.committee.folder
     async with program(scene) as client:
         await next_roster(scene)
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         async with connect(scene) as other:
             secret = await other.cipher("key-1", **ABOUT).encrypt(b"x")
         await next_roster(scene, rule={"at_least": 3})
@@ -62,10 +62,10 @@ async def test_a_running_client_reads_data_of_a_roster_that_its_copied_profile_s
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", [{"rule": {"at_least": 3}}, {"add": ("ch-2", "CH"), "rule": {"at_least": 3}}])
 async def test_an_honest_job_on_a_retired_epoch_outlasts_a_new_committee(scene, change):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     true = (await scene.running.server.ceremonies.key("key-1", 2)).certificate
     rules = rules_of(pb.Job(certificate=true), peek_certificate(true).plan, scene.committee.roster)
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await next_roster(scene, **change)
     link = WorkerLink(scene)
     await confirm(link, rules, scene.committee.roster, patience=3)
@@ -73,7 +73,7 @@ async def test_an_honest_job_on_a_retired_epoch_outlasts_a_new_committee(scene, 
 
 
 async def test_a_dropped_limit_is_not_reported_although_an_equal_one_was_decided_before(scene):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
 
     def enter_first_again(request):
         request.content = first.setdefault("content", request.content)
@@ -146,15 +146,15 @@ async def test_a_running_client_takes_no_earlier_or_foreign_roster_from_its_file
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("date", [253402300799, 2**53 - 1])
 async def test_service_returns_after_a_replayed_certificate_with_a_far_date(scene, date):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     server = scene.running.server
     old = (await server.ceremonies.key("key-1", 2)).certificate
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await server.changes.contents.keep(old)
-    await server.sequencer.append(leaf_of(old, date).to_bytes(), b"hostile")
+    await server.sequencer.append(ledger_entry_of(old, date).to_bytes(), b"hostile")
     async with program(scene) as client:
         await next_roster(scene)
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         cipher = client.cipher("key-1", **ABOUT)
         assert await cipher.prepare() == 4
         await cipher.set_oldest(4)

@@ -4,12 +4,12 @@ import io
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.keys.epochs import CONTRIBUTION_LABEL
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.trust.owners import load_operators
 from tests.support.bed.committee import commit_roster
 from tests.support.ceremonies import CONTEXT, Destroy, Make, Rebuild, approve
@@ -28,7 +28,7 @@ def test_a_custodian_that_is_restored_into_its_token_does_not_hide_seeds_of_a_de
     committee.close()
     folder.rename(folder.with_name("lost"))
     operators = committee.folder / "operators.json"
-    wrapping = TokenWrapping(Token.open(MODULE, PIN, token.label), Scheme.PKCS11_SEEDS)
+    wrapping = TokenWrapping(Pkcs11Token.open(MODULE, PIN, token.label), SealingScheme.PKCS11_SEEDS)
     given = io.BytesIO(backup), restoring.KEY, folder, wrapping, load_operators(operators), operators.read_bytes()
     made = restore(*given, now=committee.clock(), changes={"pkcs11_module": MODULE})
     restoring.enrol(committee, made.card.custodian)
@@ -38,7 +38,7 @@ def test_a_custodian_that_is_restored_into_its_token_does_not_hide_seeds_of_a_de
     nonce, _ = node.restoration.challenge()
     node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
     commit_roster(committee)
-    rebuild = Rebuild(committee, "key-1", 1, ME, kind=Kind.REPLACE)
+    rebuild = Rebuild(committee, "key-1", 1, ME, kind=CeremonyKind.REPLACE)
     for name in committee.ids:
         approve(committee, name, rebuild.envelope, rebuild.certificate)
     rebuild.restore()

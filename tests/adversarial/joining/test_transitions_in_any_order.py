@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 import keyquorum.aio
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 async def skip_a_roster(scene, client):
     await next_roster(scene)
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     async with connect(scene) as other:
         secret = await other.cipher("key-1", **ABOUT).encrypt(b"x")
         await other.encrypt("key-1", b"x", scene.committee.folder / "file", **ABOUT)
@@ -136,7 +136,7 @@ def decided_behind_its_back(five, content):
 def test_five_give_an_heir_nothing_in_a_fork_without_the_cancellation(five):
     c = five.committee
     five.announce()
-    cancel = Transfer("hospital", five.hospital.identity.public).change(c.roster, c.clock.now)
+    cancel = OwnerTransfer("hospital", five.hospital.identity.public).change(c.roster, c.clock.now)
     five.passes(transfers.PERIOD)
     words = five.offers()
     c.ledger = decided_behind_its_back(five, sign_bulletin(cancel, [five.hospital.identity]))
@@ -179,7 +179,7 @@ def test_five_let_no_transition_keep_a_fork_alive(five, trick):
 def test_five_keep_a_cancellation_after_a_fork_has_completed_the_transfer(five):
     c = five.committee
     transfer, true = five.announce(), c.ledger
-    cancel = Transfer("hospital", five.hospital.identity.public).change(c.roster, c.clock.now)
+    cancel = OwnerTransfer("hospital", five.hospital.identity.public).change(c.roster, c.clock.now)
     c.ledger = decided_behind_its_back(five, sign_bulletin(cancel, [five.hospital.identity]))
     c.clock.now += transfers.PERIOD
     lies = [word for name, word in zip(c.nodes, five.words_for(transfer), strict=True) if name in LIARS]

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cli import run
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.profile import load_profile
 from keyquorum.cluster.session import Session
 from keyquorum.jobs import methods
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.slow
 async def test_a_running_client_and_its_file_follow_a_quorum(changed):
     committee, profile, rosters = changed
     old = profile.roster
-    reading = await Changes(Coordinator(committee, rosters), profile).ask([ROSTER])
+    reading = await ClusterChanges(Coordinator(committee, rosters), profile).ask([ROSTER])
     assert set(reading.statements.current) == set(committee.ids)
     assert profile.roster == load_profile(profile.path).roster == committee.roster
     assert profile.roster_of(old.digest) == old
@@ -50,7 +50,7 @@ async def test_a_courier_follows_the_roster_before_it_fetches_a_packed_result(ch
 async def test_one_custodian_moves_no_client_and_its_statement_does_not_count(changed):
     committee, profile, rosters = changed
     old = profile.roster
-    reading = await Changes(Coordinator(committee, rosters, ["ch-1", "se-1"]), profile).ask([ROSTER])
+    reading = await ClusterChanges(Coordinator(committee, rosters, ["ch-1", "se-1"]), profile).ask([ROSTER])
     assert profile.roster == old
     assert reading.statements.problems["ch-1"] == "it uses another roster"
 
@@ -61,6 +61,6 @@ async def test_another_successor_with_valid_signatures_is_not_pinned(changed):
     offered = Coordinator(committee, rosters)
     offered.rosters[committee.roster.digest] = sign_roster(false, [committee.operator.identity])
     with pytest.raises(KeyquorumError) as caught:
-        await Changes(offered, profile).ask([ROSTER])
+        await ClusterChanges(offered, profile).ask([ROSTER])
     assert caught.value.reason is Reason.ROSTER
     assert profile.roster == old

@@ -15,7 +15,7 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.continuation import Continuation, continue_from
+from keyquorum_core.leaves.continuation import SuccessorLedgerEntry, continue_from
 from keyquorum_core.leaves.types import Run
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
@@ -23,7 +23,7 @@ from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.decide.collateral import appointment_in
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.ledger.store import LedgerStore
-from keyquorum_custodian.server.calls.collateral import CollateralService
+from keyquorum_custodian.server.calls.collateral import CollateralStoreService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest
@@ -103,7 +103,7 @@ def test_a_continuation_that_hides_releases_is_neither_cosigned_nor_used(committ
 def test_a_new_log_that_cannot_be_compared_with_the_old_one_is_refused(committee, lie, monkeypatch):
     old = committee.ledger
     if lie == "no continuation":
-        monkeypatch.setattr(Continuation, "to_bytes", lambda _: b"another leaf")
+        monkeypatch.setattr(SuccessorLedgerEntry, "to_bytes", lambda _: b"another leaf")
     continue_log(committee, last(old), old.contents)
     node = committee.nodes["ch-1"]
     if lie == "no first leaf":
@@ -411,7 +411,7 @@ def test_no_collateral_signer_counts_while_the_logs_disagree(committee, versions
     committee.ledger.enter(other)
     vouch(committee)
     node = committee.nodes["ch-1"]
-    service = CollateralService(
+    service = CollateralStoreService(
         node.collateral, node.issuer_keys, node.sources, None, CollectorRegistry(), lambda: None
     )
     with pytest.raises(KeyquorumError, match="must appoint one again"):
@@ -510,7 +510,7 @@ def test_a_custodian_that_follows_first_does_not_count_runs_again(tmp_path):
     old.append(Run(grant_id=grant.id, job_id="a" * 26, recipient_sha256="1" * 64, time=now).to_bytes())
     vouch(committee)
     for node in behind.values():
-        node.reader.runs.require_decided(grant, "a" * 26, "1" * 64)
+        node.reader.runs.require_committed(grant, "a" * 26, "1" * 64)
     committee.close()
 
     committee.clock.now += 3600

@@ -11,7 +11,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
-from keyquorum_custodian.decide.documents import Source
+from keyquorum_custodian.decide.documents import DocumentSource
 from tests.support import ceremonies
 from tests.support.bed.direct_client import DirectConnection, profile_of
 from tests.support.logs.continuations import leave_out_last_change
@@ -134,7 +134,7 @@ def test_documents_of_a_pilot_with_the_same_name_and_operators_are_refused(clust
     ceremonies.refused(Reason.BULLETIN, bulletins.accept, pilots)
     cluster.review.file(kind).write_bytes(pilots)
     cluster.enter(pilots)
-    ceremonies.refused(Reason.BULLETIN, bulletins.accept, pilots, Source.LEDGER)
+    ceremonies.refused(Reason.BULLETIN, bulletins.accept, pilots, DocumentSource.LEDGER)
     cluster.restart()
     assert cluster.node.bulletins.digest(kind) == before != ""
 
@@ -143,11 +143,11 @@ def test_only_the_custodians_own_operator_installs_a_document_without_an_id_and_
     """Programs of release 0.2 write such files."""
     bulletins = cluster.node.bulletins
     first, second = (cluster.change("inventory", inventory_json(), cluster_id="") for _ in range(2))
-    ceremonies.refused(Reason.BULLETIN, bulletins.accept, first, Source.LEDGER)
+    ceremonies.refused(Reason.BULLETIN, bulletins.accept, first, DocumentSource.LEDGER)
     assert not any("no cluster id" in each for each in bulletins.warnings())
     assert bulletins.accept(first).digest == peek_bulletin(first).digest
     assert any("inventory names no cluster id" in each for each in bulletins.warnings())
-    ceremonies.refused(Reason.BULLETIN, bulletins.accept, second, Source.LEDGER)
+    ceremonies.refused(Reason.BULLETIN, bulletins.accept, second, DocumentSource.LEDGER)
 
 
 @pytest.mark.parametrize("kind", ["reference-values", "revocations"])
@@ -155,7 +155,7 @@ def test_testimony_brings_no_document_without_an_id(cluster, kind):
     """It could be from a pilot cluster of release 0.2."""
     body = reference_json() if kind == "reference-values" else cluster.body_revoking(lifted=["a" * 64])
     pilots = cluster.signed(bulletin(kind, body, 7))
-    ceremonies.refused(Reason.BULLETIN, cluster.node.bulletins.accept, pilots, Source.LEDGER)
+    ceremonies.refused(Reason.BULLETIN, cluster.node.bulletins.accept, pilots, DocumentSource.LEDGER)
 
 
 def test_the_custodians_own_operator_installs_a_later_version_without_the_ledger(cluster):
@@ -211,7 +211,7 @@ def test_a_void_change_that_comes_with_testimony_lifts_no_revocation(cluster, re
     cluster.enter(cluster.change("revocations", cluster.body_revoking("a" * 64, owner), after=first))
     void = cluster.change("revocations", cluster.body_revoking("a" * 64, lifted=[owner]), after=first)
     cluster.enter(void)
-    cluster.node.bulletins.accept(void, Source.LEDGER, early=True)
+    cluster.node.bulletins.accept(void, DocumentSource.LEDGER, early=True)
     if restart:
         cluster.restart()
         cluster.decide()
@@ -224,7 +224,9 @@ def test_a_void_change_that_comes_with_testimony_brings_back_no_machine(cluster)
     cluster.enter(first := cluster.change("inventory", inventory_json()))
     assert cluster.ask(worker=True) is None
     cluster.enter(cluster.change("inventory", without, after=first))
-    cluster.node.bulletins.accept(cluster.change("inventory", inventory_json(), after=first), Source.LEDGER, early=True)
+    cluster.node.bulletins.accept(
+        cluster.change("inventory", inventory_json(), after=first), DocumentSource.LEDGER, early=True
+    )
     assert cluster.ask(worker=True) is not None
 
 

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.cancellations import consent_topic
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.crypto.signing import merge
@@ -45,11 +45,11 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     vouch(committee)
     assert shown(committee, earlier) == ("unconfirmed" if read_by == "all" else "active")
 
-    make = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=3, certificate=in_log)
+    make = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE, epoch=3, certificate=in_log)
     seat = committee.nodes["ch-1"].ceremonies._seat
     for reason, changed, signers in (
         (Reason.CEREMONY, {}, []),
-        (Reason.CEREMONY, {"kind": Kind.ROTATE}, ["olga"]),
+        (Reason.CEREMONY, {"kind": CeremonyKind.ROTATE}, ["olga"]),
         (Reason.KEY_STATE, {"certificate": "ab" * 32}, ["olga"]),
     ):
         refused(reason, at_once, check_making(seat, dataclasses.replace(make.plan, **changed), signers))
@@ -129,7 +129,7 @@ def test_the_warning_about_a_lost_certificate_ends_with_a_later_epoch(committee)
     enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
     continue_with(committee, changes)
     assert "the new ledger lacks" in committee.nodes["ch-1"].ledger_warnings()[0]
-    make = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=4, certificate=in_log)
+    make = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE, epoch=4, certificate=in_log)
     for name in committee.ids:
         ceremonies.approve(committee, name, make.envelope)
     committee.ledger.enter(make.confirm().certificate)

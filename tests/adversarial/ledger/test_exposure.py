@@ -11,13 +11,13 @@ import pytest
 from sqlalchemy import create_engine, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum.admin.audit.exposure import Releases, Suspect, exposure
+from keyquorum.admin.audit.exposure import Suspect, WorkerReleases, exposure
 from keyquorum_coordinator.jobs.releasing import evidence as store
 from keyquorum_coordinator.storage.evidence_tables import EvidencePieceRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.identities import SHARED_HOST, identities_in
 from keyquorum_core.errors import RefusedError, StateError
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support import vendor
 from tests.support.vendors import azure, clouds, composite
 
@@ -70,13 +70,13 @@ def test_gpus_are_found_by_their_serials():
 
 def release(job, evidence, time=1000, **more):
     digest = hashlib.sha256(evidence).hexdigest()
-    return Leaf(job * 26, "00" * 32, "11" * 32, digest, "demo", 1, time, "worker", **more)
+    return ReleaseEntry(job * 26, "00" * 32, "11" * 32, digest, "demo", 1, time, "worker", **more)
 
 
 def audit(leaves, answer, other=None):
     machines = composite.inventory_body({"name": "other", "hardware": {"tdx": composite.hardware()["tdx"]}})
     machines["machines"][1]["hardware"] = other or machines["machines"][1]["hardware"]
-    releases = Releases(begin=1000)
+    releases = WorkerReleases(begin=1000)
     releases.add(0, [each.to_bytes() for each in leaves])
 
     async def fetch(digest):

@@ -18,7 +18,7 @@ from keyquorum_core.job import manifest
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_custodian.decide.release.request import NOWHERE, Inclusion
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee
@@ -60,7 +60,7 @@ def answers(committee: Committee, request: ReleaseRequest, only: str = "") -> di
     return out
 
 
-def answer(node: Node, request: ReleaseRequest) -> Reason | None:
+def answer(node: CustodianNode, request: ReleaseRequest) -> Reason | None:
     before = release_count(node.keystore)
     refusal: KeyquorumError | None = None
     try:
@@ -281,7 +281,9 @@ class OmitsCosignatures:
     def __init__(self, committee: Committee) -> None:
         self.log = committee.ledger
 
-    def send(self, node: Node, request: ReleaseRequest, update: CheckpointUpdate | None = None) -> Reason | None:
+    def send(
+        self, node: CustodianNode, request: ReleaseRequest, update: CheckpointUpdate | None = None
+    ) -> Reason | None:
         inclusion: Inclusion = self.log.append(request.leaf)
         update = update or self.log.update(node.witness.size)
         return answer(node, dataclasses.replace(request, inclusion=inclusion, update=update))

@@ -16,7 +16,7 @@ from keyquorum.admin.inbox.completion import Completion
 from keyquorum.admin.operators.lineage import Lineage
 from keyquorum.admin.operators.revocations import HeldRevocations, successor
 from keyquorum.cli.operators import cluster_plan
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, open_bundle, sign_bundle
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -252,7 +252,7 @@ def test_revoking_again_does_not_call_the_others_to_sign_a_waiting_lift(scene, m
     assert (waiting.replaces, waiting.body) == (first.digest, first.body)
 
 
-def list_in_force(scene, monkeypatch, entry, outcome=Outcome.IN_FORCE, also=()):
+def list_in_force(scene, monkeypatch, entry, outcome=ChangeOutcome.IN_FORCE, also=()):
     """The operators have signed a list with this entry, and the custodians state this outcome."""
     now, lineage = int(time.time()), Lineage(scene.board.register.roster.cluster_id)
     how = {"now": now, "expires_at": now + DAY, "signers": [key_of(scene, "olga"), key_of(scene, "per")], "also": also}
@@ -268,7 +268,7 @@ def list_in_force(scene, monkeypatch, entry, outcome=Outcome.IN_FORCE, also=()):
     ("more", "second"), [((), "NOT IN FORCE YET"), (("--lift",), "lifting the revocation of this owner is proposed")]
 )
 def test_a_repeated_command_keeps_its_proposal_while_a_custodian_is_away(scene, monkeypatch, more, second):
-    list_in_force(scene, monkeypatch, ("owner", "b" * 64), Outcome.DECIDED)
+    list_in_force(scene, monkeypatch, ("owner", "b" * 64), ChangeOutcome.DECIDED)
     line = "olga", "revoke", "owner", "b" * 64, "--reason", "again", *more
     assert "NOT IN FORCE YET" in scene.client(*line)
     waiting = scene.inbox("per").view().pending("revocations")

@@ -22,7 +22,7 @@ import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.checkpoints import Checkpoint
-from keyquorum_core.ledger.cosignatures import Cosigner, Witnessed
+from keyquorum_core.ledger.cosignatures import Cosigner, Cosigners
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.merkle import leaf_hash
@@ -78,12 +78,12 @@ class Trust(LogTrust):
         return self._open(data)
 
     @functools.cache  # noqa: B019
-    def _look(self, data: bytes) -> Witnessed:
+    def _look(self, data: bytes) -> Cosigners:
         return super().look(super().open(data), now=START + 1000 * DAY)
 
-    def look(self, signed: SignedCheckpoint, *, now: int, oldest: int = 0, skew: int = 60) -> Witnessed:
+    def look(self, signed: SignedCheckpoint, *, now: int, oldest: int = 0, skew: int = 60) -> Cosigners:
         times = self._look(signed.encode()).current
-        return Witnessed(
+        return Cosigners(
             {name: time for name, time in times.items() if time >= oldest},
             {name: time for name, time in times.items() if time < oldest},
             {},

@@ -19,7 +19,7 @@ import pytest
 
 from keyquorum.cli import run
 from keyquorum_core.leaves.types import NOTHING
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.scenes.auditing import Desk, desk
 from tests.support.scenes.ledger_world import TestLog, World, log_signer, serve
 
@@ -28,7 +28,9 @@ JOB = "a" * 26
 
 def release(number: int) -> bytes:
     job = JOB if number % 200 == 7 else "b" * 26
-    return Leaf(job, f"{number:064x}", f"{number:064x}", NOTHING, "demo", 1, 1_790_000_000 + number, "owner").to_bytes()
+    return ReleaseEntry(
+        job, f"{number:064x}", f"{number:064x}", NOTHING, "demo", 1, 1_790_000_000 + number, "owner"
+    ).to_bytes()
 
 
 LEAVES = [release(number) for number in range(700)]

@@ -12,9 +12,9 @@ import pytest
 from keyquorum_coordinator.api import changes as api
 from keyquorum_coordinator.ledger import contents as stored
 from keyquorum_coordinator.ledger import team_ends
-from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_void_rosters
+from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_rejected_rosters
 from keyquorum_core.changes.delegations import Delegations
-from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import UnavailableError
@@ -62,7 +62,7 @@ async def test_a_document_waits_for_a_roster_that_only_custodians_can_offer(scen
     scene.offers = [scene.committee.roster_envelope]
     await scene.changes.take_offers()
     await scene.changes.enter(new)
-    entered = [leaf_of(each, scene.clock()).to_bytes() for each in (*scene.offers, new)]
+    entered = [ledger_entry_of(each, scene.clock()).to_bytes() for each in (*scene.offers, new)]
     assert scene.leaves[-2:] == entered
     assert scene.leaves.count(entered[1]) == 1
 
@@ -136,13 +136,13 @@ async def test_false_copies_of_a_roster_neither_fill_the_memory_nor_push_out_the
     sequencer = AsyncMock(**{"find.return_value": None})
     tracemalloc.start()
     try:
-        assert await repeat_void_rosters(sequencer, scene.contents, scene.roster, 1)
+        assert await repeat_rejected_rosters(sequencer, scene.contents, scene.roster, 1)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert peak < size / 2
     entered = [call.args[0] for call in sequencer.append.call_args_list]
-    assert entered == [leaf_of(each, 1).to_bytes() for each in (scene.first, scene.committee.roster_envelope)]
+    assert entered == [ledger_entry_of(each, 1).to_bytes() for each in (scene.first, scene.committee.roster_envelope)]
 
 
 def test_a_huge_statement_does_not_make_the_answer_too_large_to_send(scene):
@@ -193,7 +193,7 @@ async def test_invented_teams_cause_only_so_many_questions_an_hour(scene, monkey
         await scene.contents.keep_offered(list_of(team), "liar")
     await scene.contents.keep(list_of("hospital"))
     teams, clock = Mock(of=AsyncMock(return_value=None)), Mock()
-    ends = team_ends.TeamEnds(teams, scene.database, clock)
+    ends = team_ends.DelegationExpiries(teams, scene.database, clock)
     for hour in (1, 2):
         clock.return_value = scene.clock() + hour * 3601
         for _status in range(3):

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome, Statements
+from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
 from keyquorum_core.changes.owners import ListedGrant
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.proofs import reader_of
@@ -30,9 +30,9 @@ def test_a_grant_counts_only_when_it_is_listed_and_decided(scene):
     committee.ledger.enter(change := scene.listing(grant))
     scene.refuses(scene.hidden(grant, committee.ledger, two), "LEDGER_UNWITNESSED")
     show(committee, two, two)
-    assert (scene.outcome(change).outcome, scene.outcome(change).applied) == (Outcome.UNKNOWN, True)
+    assert (scene.outcome(change).outcome, scene.outcome(change).applied) == (ChangeOutcome.UNKNOWN, True)
     scene.serves(grant)
-    assert scene.outcome(change).outcome is Outcome.IN_FORCE
+    assert scene.outcome(change).outcome is ChangeOutcome.IN_FORCE
 
 
 @pytest.mark.slow
@@ -98,11 +98,11 @@ def test_a_void_change_grants_nothing_and_blocks_nothing(scene, fault):
         "late": {"last_moment": START - 1},
     }
     change, log = scene.listing(grant, **members.get(fault, {})), committee.ledger
-    leaf = leaf_of(change, 1)  # an early time in the leaf does not set the ledger's time back
+    leaf = ledger_entry_of(change, 1)  # an early time in the leaf does not set the ledger's time back
     log.contents[log.size] = change
     log.append((replace(leaf, kind="service") if fault == "topic" else leaf).to_bytes())
     scene.refuses_grant(grant, "GRANT")
-    expected = Outcome.FAILED if fault == "late" else Outcome.UNKNOWN
+    expected = ChangeOutcome.FAILED if fault == "late" else ChangeOutcome.UNKNOWN
     assert scene.outcome(change, last_moment=START - 1 if fault == "late" else 0).outcome is expected
     scene.serves(scene.listed())
 
@@ -165,18 +165,18 @@ def test_a_fork_that_hides_a_revocation_from_a_reset_disk_ends(scene, tmp_path):
 def test_a_revocation_ends_in_force_decided_or_unknown(scene):
     committee, two = scene.committee, [scene.first, scene.second]
     change = scene.withdrawal(scene.listed())
-    assert scene.outcome(change, restricts=True).outcome is Outcome.UNKNOWN
+    assert scene.outcome(change, restricts=True).outcome is ChangeOutcome.UNKNOWN
     enter(committee, change, names=two, cosigners=two)
     found = scene.outcome(change, restricts=True)
-    assert (found.outcome, list(found.missing)) == (Outcome.UNKNOWN, [scene.third])
+    assert (found.outcome, list(found.missing)) == (ChangeOutcome.UNKNOWN, [scene.third])
     show(committee)
     found = scene.outcome(change, two, restricts=True)
     assert (found.outcome, list(found.missing), found.everywhere_by) == (
-        Outcome.DECIDED,
+        ChangeOutcome.DECIDED,
         [scene.third],
         START + 86400,
     )
-    assert scene.outcome(change, restricts=True).outcome is Outcome.IN_FORCE
+    assert scene.outcome(change, restricts=True).outcome is ChangeOutcome.IN_FORCE
 
 
 @pytest.mark.parametrize("lie", ["replay", "topic", "change", "swap", "cluster", "roster"])
@@ -191,8 +191,8 @@ def test_a_statement_counts_only_for_its_question_signer_and_cluster(scene, lie)
         roster = replace(roster, committee="pilot")
     if lie == "roster":
         roster = replace(roster, version=roster.version + 1, previous=roster.digest, first_roster=roster.cluster_id)
-    assert Statements(roster, question, answers, {}).valid == {}
-    assert len(Statements(committee.roster, question, signed_statements(committee, question), {}).valid) == 3
+    assert LedgerStatements(roster, question, answers, {}).valid == {}
+    assert len(LedgerStatements(committee.roster, question, signed_statements(committee, question), {}).valid) == 3
 
 
 def test_a_name_is_read_from_a_current_quorum_that_knows_what_the_caller_saw(scene, tmp_path):

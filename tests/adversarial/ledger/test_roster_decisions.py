@@ -13,7 +13,7 @@ from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import operators_file
 from keyquorum_core.operators.succession import own_signatures
 from keyquorum_custodian.ledger.witness import CosignedNote
-from keyquorum_custodian.server.calls.description import Description
+from keyquorum_custodian.server.calls.description import CustodianDescriber
 from tests.support.logs.roster_decisions import (
     CORRUPT,
     DECEIVED,
@@ -231,7 +231,7 @@ def test_a_custodian_that_starts_from_an_older_copy_says_so_and_catches_up(three
     node = three.nodes["ch-1"] = open_copy(three, copy)
     assert not node.ledger_warnings()
     node.witness.update(replace(three.ledger.update(node.witness.size), vouched=(own,)))
-    assert "OLDER COPY" in Description(node).describe().ledger_warnings[0]
+    assert "OLDER COPY" in CustodianDescriber(node).describe().ledger_warnings[0]
     vouch(three)
     assert knowing_decided(three, change) == set(three.ids)
 

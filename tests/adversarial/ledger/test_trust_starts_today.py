@@ -16,7 +16,7 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.sponsor import Sponsor, sponsor_words
+from keyquorum_core.joining.sponsor import Sponsor, sponsor_phrase
 from keyquorum_core.operators.roster import operators_file, sign_roster
 from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_runtime.tls.certificates import self_signed
@@ -66,7 +66,7 @@ class Fork:
         return Register("demo", sponsor, (), [*self.always, *shown], int(time.time()))
 
     def sponsor(self, *shown):
-        words = sponsor_words(self.olga, self.true.digest)
+        words = sponsor_phrase(self.olga, self.true.digest)
         return self.register(None, *shown).find_sponsor(words, self.began + 400 * DAY)
 
 

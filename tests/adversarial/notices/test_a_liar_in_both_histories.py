@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.admin.transfers import Transfer
+from keyquorum.admin.transfers import OwnerTransfer
 from keyquorum.console.app import _view
 from keyquorum.console.approvals import ApprovalPages
-from keyquorum.data.meaning import require_meant, warn_of_other_meanings
+from keyquorum.data.meaning import require_meant, warn_of_other_values
 from keyquorum.jobs.approvals.methods import ApprovalMethods
 from keyquorum.jobs.approvals.requests import open_request
 from keyquorum_core.changes.approvals import ApprovalRequest, decision
@@ -73,7 +73,7 @@ def test_a_name_of_a_fork_comes_with_a_warning(own, monkeypatch, caplog, command
             run(require_meant(session, header))
         assert held is None
     else:
-        run(warn_of_other_meanings(session, [header.description]))
+        run(warn_of_other_values(session, [header.description]))
         assert held is None
     assert "may never" in caplog.text
 
@@ -124,7 +124,7 @@ def test_a_waiting_transfer_is_not_hidden(tmp_path, monkeypatch, caplog, stop):
         fork(committee, liar)
         if stop == "cancel":
             me = scene.hospital.identity
-            change = Transfer("hospital", me.public).change(committee.roster, int(committee.clock()))
+            change = OwnerTransfer("hospital", me.public).change(committee.roster, int(committee.clock()))
             run(liar.enter(sign_bulletin(change, [me])))
         else:
             run(liar.enter(scene.revocation(scene.bob)))

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.admin.transfers import TransferMethods
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import UnavailableError
 from keyquorum_custodian.server.calls.statements import state
@@ -55,7 +55,7 @@ def test_a_waiting_transfer_is_not_reported_as_cancelled(tmp_path, command):
         )
         connection = SimpleNamespace(channel=Mock(), unary=answer, clock=c.clock)
         session = SimpleNamespace(profile=profile, clock=c.clock, unlocked=AsyncMock(return_value=scene.hospital))
-        session.changes = lambda *_: Changes(connection, profile)
+        session.changes = lambda *_: ClusterChanges(connection, profile)
         session.require_same_custodians = lambda asked: None
         methods = TransferMethods(session)
         methods._unrecoverable = AsyncMock(return_value=[])
@@ -81,8 +81,8 @@ def test_an_old_grant_does_not_show_a_service_as_ended(tmp_path):
 
 def test_a_retirement_in_a_fork_is_not_verified(tmp_path):
     from keyquorum.admin.status.keys import KeysStatus
-    from keyquorum.admin.status.stated import Stated
-    from keyquorum_core.changes.agreement import Statements
+    from keyquorum.admin.status.stated import StatusStatements
+    from keyquorum_core.changes.agreement import LedgerStatements
     from keyquorum_protos.v1.coordinator_pb2 import ClusterStatusResponse
 
     with closing(World(tmp_path)) as world:
@@ -91,7 +91,7 @@ def test_a_retirement_in_a_fork_is_not_verified(tmp_path):
         fork(c, liar)
         run(liar.enter(certificate))
         question, envelopes, attached = world.answers()
-        stated = Stated(c.quorum, Statements(c.roster, question, envelopes, {}), attached, {})
+        stated = StatusStatements(c.quorum, LedgerStatements(c.roster, question, envelopes, {}), attached, {})
         said, profile = (
             ClusterStatusResponse(now=int(c.clock())),
             SimpleNamespace(roster=c.roster, quorum=c.quorum, earlier={}),
@@ -112,7 +112,7 @@ def test_the_console_shows_the_warning_of_a_slow_rotation(tmp_path, monkeypatch,
         c, liar = witnessed(world)
         c.ledger.enter(certificate := Make.rotate(c, "key-1").confirm().certificate)
         vouch(c, c.ids[1:], keys=["w1"])
-        monkeypatch.setattr(outcomes, "Changes", lambda *_: liar.changes())
+        monkeypatch.setattr(outcomes, "ClusterChanges", lambda *_: liar.changes())
         key = SimpleNamespace(
             key_id="key-1", epoch=1, state="active", created_at=1, quorum=c.quorum, custodians=c.ids, absent=()
         )
@@ -121,7 +121,7 @@ def test_the_console_shows_the_warning_of_a_slow_rotation(tmp_path, monkeypatch,
         async def rotate(*_, **__):
             await asyncio.sleep(delay)
             key.epoch = 2
-            await outcomes.NewEpoch._require_decided(
+            await outcomes.NewEpoch._require_committed(
                 Mock(), SimpleNamespace(plan=key, digest=name_of(certificate).digest)
             )
             return key

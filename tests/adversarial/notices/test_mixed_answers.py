@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from keyquorum.console.caller import Caller
-from keyquorum.console.followed_jobs import Followed
+from keyquorum.console.caller import ConsoleUser
+from keyquorum.console.followed_jobs import FollowedJob
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.review import Decision
+from keyquorum_core.datasets.review import ReviewDecision
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_local.layout import REGION
 from tests.support.cluster import KEY, eventually
@@ -42,7 +42,7 @@ def stage(tmp_path_factory):
 def test_the_coordinator_cannot_show_an_own_request_as_approved(stage, tmp_path, lie):
     def forge(page):
         for each in page.items:
-            each.decision = Decision("0" * 64, each.owner, each.sender, True).sign(Identity.generate())
+            each.decision = ReviewDecision("0" * 64, each.owner, each.sender, True).sign(Identity.generate())
             each.sender = " " + each.sender
             if lie == "result":
                 each.request = b""
@@ -74,9 +74,9 @@ def test_the_console_shows_a_verified_outcome_with_the_log_of_its_own_run(stage,
     first = heard[-1:]
 
     async def page():
-        caller = Caller(profile, alice.passphrase)
+        caller = ConsoleUser(profile, alice.passphrase)
         client = await caller.client()
-        followed = Followed(client, await client.job(job))
+        followed = FollowedJob(client, await client.job(job))
         await asyncio.wait(followed.tasks)
         await caller.close()
         return followed

@@ -10,7 +10,7 @@ import pytest
 
 import keyquorum.cli
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
@@ -72,5 +72,5 @@ def test_a_client_forgets_the_transfers_that_an_earlier_roster_has_stated(local)
         profile.roster = replace(profile.roster)  # another process pins a roster meanwhile
         return reading
 
-    assert asyncio.run(Listing(session, SimpleNamespace(read=delayed), local.heir)._inherited())
+    assert asyncio.run(DataSetChanges(session, SimpleNamespace(read=delayed), local.heir)._inherited())
     assert not session.inherited

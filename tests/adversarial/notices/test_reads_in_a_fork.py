@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum.data.listing import revocation_report
 from keyquorum.data.meaning import require_meant
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum.jobs.teams.methods import TeamMethods
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.topics import Topic
@@ -59,7 +59,7 @@ def test_an_oldest_epoch_comes_with_a_warning(own, monkeypatch, caplog):
     ]
     monkeypatch.setattr("keyquorum.data.small.epochs.all_epochs", AsyncMock(return_value=records))
     fork(committee, liar)
-    epochs = Epochs(
+    epochs = SecretEpochs(
         liar.session(own.hospital),
         SimpleNamespace(owner="hospital", key_id="key-1", name="secrets"),
         own.hospital.identity.public,

@@ -4,7 +4,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, StateError
 from tests.support.ceremonies import Destroy, Make, approve, certificate_of
@@ -46,7 +46,7 @@ def test_retention_counts_from_the_decision_of_the_next_epoch(committee, fate):
     assert serving(c) == set(c.ids)
     show(c)
     if fate == "left out":
-        make = Make.rotate(c, "short", kind=Kind.GENERATE, epoch=3, certificate=first.digest)
+        make = Make.rotate(c, "short", kind=CeremonyKind.GENERATE, epoch=3, certificate=first.digest)
         for name in c.ids:
             approve(c, name, make.envelope)
         enter(c, make.confirm().certificate)

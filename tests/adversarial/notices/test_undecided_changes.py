@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.ceremony.plan import Kind
+from keyquorum_core.ceremony.plan import CeremonyKind
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import REVOCATIONS
 from tests.support.ceremonies import Rebuild, refused
@@ -85,19 +85,19 @@ def test_an_undecided_list_starts_no_grant_that_the_decided_one_refuses(scene, d
 
 @pytest.mark.quick
 def test_a_replacement_gets_seeds_only_when_its_roster_is_decided(committee):
-    *givers, target = committee.ids
+    *previous_owners, target = committee.ids
     committee.close()
     committee.directory(target).rename(committee.folder / "lost")
     next_roster(committee, replace=target)
     vouch(committee)
-    ceremony = Rebuild(committee, "key-1", 1, target, kind=Kind.REPLACE)
-    for name in givers:
+    ceremony = Rebuild(committee, "key-1", 1, target, kind=CeremonyKind.REPLACE)
+    for name in previous_owners:
         assert "not committed yet" in refused(Reason.LEDGER_UNWITNESSED, ceremony.propose_one, name).message
-    for name in givers:
+    for name in previous_owners:
         approve(committee.nodes[name], "lost-custodian")
     vouch(committee)
-    assert knowing_decided(committee, committee.roster_envelope) >= set(givers)
-    for name in givers:
+    assert knowing_decided(committee, committee.roster_envelope) >= set(previous_owners)
+    for name in previous_owners:
         ceremony.propose_one(name)
 
 

@@ -8,7 +8,7 @@ import pytest
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.ceremonies.following import Following
+from keyquorum_custodian.ceremonies.following import LedgerEffects
 from tests.support.logs.documents import cluster
 from tests.support.logs.revocations import Coordinator
 from tests.support.restores.revocations import answer, in_force, world
@@ -101,7 +101,7 @@ def test_a_lift_counts_for_the_notices_that_are_decided_with_it(cluster):
     node, seen, owner = cluster.node, [], "1" * 64
     cluster.enter(first := cluster.change("revocations", cluster.body_revoking(OLD, owner)), decided=False)
     cluster.enter(cluster.change("revocations", cluster.body_revoking(OLD, lifted=[owner]), after=first), decided=False)
-    place = [type(each) for each in node.changes.listeners].index(Following)
+    place = [type(each) for each in node.changes.listeners].index(LedgerEffects)
     node.changes.listeners.insert(place, lambda: seen.append(node.withdrawn.current().find("owner", owner)))
     cluster.decide()
     assert seen[-1] is None

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY
@@ -59,7 +59,7 @@ def strict(cluster, request):
 def test_a_returned_custodian_serves_no_replaced_policy(cluster, strict):
     digest = peek_bulletin(strict).digest
     stated = changes.ask(cluster.committee, [Topic("policy")], [digest])
-    assert stated.confirmation_as_newest(digest).outcome is Outcome.IN_FORCE
+    assert stated.confirmation_as_newest(digest).outcome is ChangeOutcome.IN_FORCE
     assert cluster.ask("medical") is Reason.POLICY
     refused(Reason.POLICY, cluster.node.gate.dry_run().require_ready)
     cluster.enter(cluster.policy(custodians=ALL, after=strict), decided=False)

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.ceremony.plan import PLAN_TYPE
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_custodian.ceremonies import context
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
@@ -25,7 +25,7 @@ async def left_by_a_removed_operator(scene, kind):
     committee.further_operators.append(per := save_keys(committee.folder, "per", "operator"))
     await next_roster(scene)
     plan = await scene.plan(kind)
-    signers = [per.identity, committee.operator.identity] if kind is Kind.DESTROY else [per.identity]
+    signers = [per.identity, committee.operator.identity] if kind is CeremonyKind.DESTROY else [per.identity]
     async for progress in scene.running.server.ceremonies.run(sign_many(signers, PLAN_TYPE, plan.to_payload())):
         if progress.waiting:
             break
@@ -36,19 +36,19 @@ async def left_by_a_removed_operator(scene, kind):
 
 
 async def test_a_removed_operators_order_stops_no_rotation(scene):
-    await left_by_a_removed_operator(scene, Kind.GENERATE)
+    await left_by_a_removed_operator(scene, CeremonyKind.GENERATE)
     async with connect(scene) as client:
         assert (await client.key_rotate("key-1")).epoch == 2
 
 
 async def test_a_removed_operators_order_stops_no_erasure(scene):
-    await left_by_a_removed_operator(scene, Kind.DESTROY)
+    await left_by_a_removed_operator(scene, CeremonyKind.DESTROY)
     await destroy(scene, "key-1", 1)
     assert (await scene.epochs())[0].state == "destroyed"
 
 
 async def test_a_removed_operators_order_can_be_cancelled(scene):
-    plan = await left_by_a_removed_operator(scene, Kind.GENERATE)
+    plan = await left_by_a_removed_operator(scene, CeremonyKind.GENERATE)
     async with connect(scene) as client:
         assert (await client.ceremony_cancel(plan.ceremony_id)).step == "cancelled"
 

@@ -89,7 +89,7 @@ async def test_a_false_date_keeps_no_witness_from_deciding(tmp_path, add_witness
         entry = await server.sequencer.append(b"a change", b"change")
         for _ in range(3):
             await server.witnesses.decide()
-        assert min(scene.committee.nodes[name].witness.decided_size for name in honest) > entry.index
+        assert min(scene.committee.nodes[name].witness.committed_size for name in honest) > entry.index
 
 
 async def test_a_hurried_proof_with_a_postdated_cosignature_stops_no_release(tmp_path):

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from keyquorum.cluster.report import Needs, Report
-from keyquorum.data.listing import Listing
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
+from keyquorum.data.listing import DataSetChanges
 from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended
 from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.errors import Reason
@@ -27,7 +27,7 @@ async def remove(listing, header, _):
 
 
 async def revoke(listing, _, grant_id):
-    with Report(Needs.DECISION, "") as report:
+    with CommandReport(RequiredOutcome.DECISION, "") as report:
         await listing.end(report, [grant_id], "the grant")
 
 
@@ -40,7 +40,7 @@ def test_a_command_covers_the_transfer_or_fails(local, command):
     quorums.ends(order)
     ledger, new = local.committee.nodes[honest].changes, local.sealed(local.heir, name="scans")
     (grant_id,) = DataSetValue.of(ledger.newest(data_set_topic(giver, "hospital", "scans")).content).ids
-    listing = asyncio.run(Listing.of(quorums.session(local.heir, new)))
+    listing = asyncio.run(DataSetChanges.of(quorums.session(local.heir, new)))
 
     quorums.is_stale = lambda topics, _: transferred("hospital") in topics
     refused(Reason.NO_QUORUM, asyncio.run, command(listing, new, grant_id))

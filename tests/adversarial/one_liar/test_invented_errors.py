@@ -8,7 +8,7 @@ import pytest
 import keyquorum
 from keyquorum.admin.operators import ceremonies
 from keyquorum.admin.operators.subjects import resolve
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.boards.processes import derive, guarded
@@ -78,7 +78,7 @@ async def test_no_error_hides_the_id_of_a_destruction(scene, monkeypatch):
 
     async with connect(scene) as operator:
         await operator.key_rotate("key-1")
-        monkeypatch.setattr(ceremonies.Ceremonies, "_follow", keep)
+        monkeypatch.setattr(ceremonies.CeremonyClient, "_follow", keep)
         with pytest.raises(KeyquorumError) as raised:
             await operator.key_destroy("key-1", 1)
     assert f"key cancel {kept[0]}" in raised.value.next_step
@@ -90,7 +90,7 @@ async def test_no_error_passes_for_a_cancellation(scene, monkeypatch, reason):
     step = "The ledger has cancelled this id. If you mistyped it, your ceremony goes on."
     async with connect(scene) as operator:
         lie = RefusedError(reason, "there is no such ceremony", next_step=step)
-        monkeypatch.setattr(Connection, "unary", AsyncMock(side_effect=lie))
+        monkeypatch.setattr(ClientConnection, "unary", AsyncMock(side_effect=lie))
         with pytest.raises(KeyquorumError) as raised:
             await operator.ceremony_cancel("a" * 32)
     assert "has cancelled" not in raised.value.for_people()

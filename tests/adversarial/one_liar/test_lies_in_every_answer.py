@@ -14,7 +14,7 @@ from itertools import count
 
 import pytest
 
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.release.answers import Answers
 from tests.support.cluster import eventually
 from tests.support.lies.custodian.processes import LIAR, REHEARSAL, Script
@@ -158,7 +158,7 @@ def test_a_client_that_believes_one_refusal_is_found_out(matrix, monkeypatch):
 
 def test_a_client_that_believes_one_statement_is_found_out(matrix, monkeypatch):
     """This also shows that a false payload has a valid signature."""
-    monkeypatch.setattr(Statements, "agreed", lambda self, what, read, *_, **__: read(self.valid[LIAR]))
+    monkeypatch.setattr(LedgerStatements, "agreed", lambda self, what, read, *_, **__: read(self.valid[LIAR]))
     assert matrix.fault("data_set") == ""
     assert matrix.fault("data_set", f"{STATEMENT}.topics[0].newest garbled")
     assert matrix.told

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed
@@ -46,7 +46,7 @@ async def test_a_request_is_not_for_an_heirs_other_name(owners, dora, heir, monk
         Sealer(describe(to, dora, "d", "personal"), to, dora.identity, silent).seal(job, tmp_path / "dora.kqs")
         await heir.data_push(tmp_path / "dora.kqs")
         asked = (await bob.grant_request("dora/d", job)).id
-        honest, other = Connection.unary, ReviewMethods(heir._session)
+        honest, other = ClientConnection.unary, ReviewMethods(heir._session)
         calls = {pb.ReviewId: "List", pb.ReviewPart: "ReadPart"}
 
         async def unary(self, method, request, **options):
@@ -60,7 +60,7 @@ async def test_a_request_is_not_for_an_heirs_other_name(owners, dora, heir, monk
             return answer
 
         with monkeypatch.context() as patch, suppress(RefusedError):
-            patch.setattr(Connection, "unary", unary)
+            patch.setattr(ClientConnection, "unary", unary)
             with await alice.grant_review(asked) as review:
                 await alice.grant_approve(asked, review.digest)
         assert not [f"{each.owner}/{each.name}" for each in await bob.grants()]

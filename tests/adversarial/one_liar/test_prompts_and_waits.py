@@ -10,9 +10,9 @@ import keyquorum_custodian.cli
 from keyquorum.admin.inbox import completion
 from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.profile import follow_profile
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.operators.bulletin import sign_bulletin
@@ -98,7 +98,7 @@ def test_a_recovery_with_json_shows_the_operators_that_it_asks_about(scene, monk
 
 async def test_an_heir_is_warned_of_an_invented_identity(owners, caplog):
     committee, invented = owners.committee, Identity.generate()
-    value = Transfer("hospital", invented.public, "bob", owners.bob.identity.public.fingerprint)
+    value = OwnerTransfer("hospital", invented.public, "bob", owners.bob.identity.public.fingerprint)
     now = int(committee.clock())
     enter(committee, sign_bulletin(value.change(committee.roster, now, "", now + 600), [invented]))
     session = unwanted.session_of(owners, owners.bob, owners.header)
@@ -107,7 +107,7 @@ async def test_an_heir_is_warned_of_an_invented_identity(owners, caplog):
     async def about_owner(name):
         question = Question("0" * 32, (), (), "", owner=name)
         signed = signed_statements(committee, question, None)
-        return SimpleNamespace(statements=Statements(committee.roster, question, signed, {}))
+        return SimpleNamespace(statements=LedgerStatements(committee.roster, question, signed, {}))
 
     changes.about_owner, session.changes = about_owner, lambda _: changes
     found = await TransferMethods(session).transfer_accept("hospital", old_identity=invented.public.fingerprint)

@@ -11,7 +11,7 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.jobs.older_results import Robbed, mixed
 
@@ -53,12 +53,12 @@ def test_an_earlier_quorum_without_the_jobs_key_forges_no_held_result(site, real
 
 
 def test_a_held_statement_must_name_a_result(site, monkeypatch):
-    def without_result(end, now, sign=Ending.sign):
+    def without_result(end, now, sign=JobOutcome.sign):
         end.outcome = "failed"
         del end.artifacts["result"]
         sign(end, now)
 
-    monkeypatch.setattr(Ending, "sign", without_result)
+    monkeypatch.setattr(JobOutcome, "sign", without_result)
     with pytest.raises(KeyquorumError, match="names no result"):
         site.unpack_held(site.old, site.key.purpose_key("telemetry"))
 

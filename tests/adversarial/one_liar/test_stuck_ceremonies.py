@@ -9,7 +9,7 @@ import pytest
 from keyquorum_coordinator.ceremonies import driver
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import PLAN_LIFETIME, Kind
+from keyquorum_core.ceremony.states import PLAN_LIFETIME, CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.bed.ceremonies import with_coordinator
 from tests.support.bed.cluster import next_roster, running_cluster, scene
@@ -42,7 +42,7 @@ async def replace(scene, name):
 
 async def test_an_erasure_ends_after_its_plan_has_expired(scene, monkeypatch):
     end = int(time.time()) + 15
-    plan = await scene.plan(Kind.DESTROY, created_at=end - PLAN_LIFETIME)
+    plan = await scene.plan(CeremonyKind.DESTROY, created_at=end - PLAN_LIFETIME)
     monkeypatch.setattr(driver, "APPROVAL_PATIENCE", PLAN_LIFETIME)
     async with approving(scene):
         with refuses(scene, "erase", NO):
@@ -77,7 +77,7 @@ async def test_an_erasure_ends_although_a_custodian_has_forgotten_it(scene, tmp_
 
 async def test_the_schedule_repeats_a_cancelled_erasure(four):
     await four.generate("brief", policy=KeyPolicy(retain_seconds=0))
-    await four.run(await four.plan(Kind.ROTATE, "brief"))
+    await four.run(await four.plan(CeremonyKind.ROTATE, "brief"))
     async with approving(four):
         with refuses(four, "erase", NO):
             await four.running.server.tending.look()
@@ -94,7 +94,7 @@ async def test_a_replacement_ends_when_its_target_leaves(four):
     async with approving(four):
         await replace(four, LIAR)
         give_policy(four)
-    plan = await four.plan(Kind.REPLACE, target=LIAR)
+    plan = await four.plan(CeremonyKind.REPLACE, target=LIAR)
     async for progress in four.running.server.ceremonies.run(order(four.committee, plan)):
         if progress.waiting:
             break
@@ -114,7 +114,7 @@ async def test_a_decided_rotation_ends_when_the_liars_are_replaced(tmp_path, mon
             refuses(five, "activate", NO, "ch-1"),
             refuses(five, "activate", NO, "de-1"),
         ):
-            await refusal(five.run(await five.plan(Kind.ROTATE)))
+            await refusal(five.run(await five.plan(CeremonyKind.ROTATE)))
         async with approving(five):
             with refuses(five, "activate", NO, "de-1"):
                 await replace(five, "ch-1")
@@ -122,6 +122,6 @@ async def test_a_decided_rotation_ends_when_the_liars_are_replaced(tmp_path, mon
             give_policy(five)
             left = await still_open(five)
             await five.running.server.tending._learning.learn()
-            await five.run(await five.plan(Kind.GENERATE))
+            await five.run(await five.plan(CeremonyKind.GENERATE))
         assert (await five.epochs())[0].epoch == 3
         assert not left

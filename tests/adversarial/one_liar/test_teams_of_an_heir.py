@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer, describe
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum.jobs.grants.named_data import find_data
 from keyquorum_coordinator.jobs.releasing.grants import Grants
 from keyquorum_core.changes.approvals import Approval, Asker
@@ -102,6 +102,6 @@ async def test_a_notice_under_another_name_does_not_pass_for_a_registration(owne
     value = Notice(owner="dora", identity=own, notice=notice, delegate=Delegate("bob", stranger.public))
     await owners.enter(owners_change(owners.committee, stranger, value, replaces=""))
     async with connect(owners.scene) as alice:
-        await Epochs(alice._session, SimpleNamespace(owner="alice", name="app", key_id="key-1"), own).keep(1)
+        await SecretEpochs(alice._session, SimpleNamespace(owner="alice", name="app", key_id="key-1"), own).keep(1)
     for node in owners.committee.nodes.values():
         assert [each.owner for each in dependents(node.keystore, "key-1", 1)] == ["alice", "dora"]

@@ -6,11 +6,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.data import meaning, storage_methods
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.store import Store
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 from tests.support.ceremonies import refused
 from tests.support.keys.held_requests import delay
 from tests.support.logs.reads_in_a_fork import witnessed
@@ -32,7 +32,7 @@ def test_a_list_warns_of_a_name_that_another_team_has_given(local, caplog, is_fa
     else:
         asyncio.run(listing_of(local, local.heir).name(header))
     _, liar = witnessed(local)
-    asyncio.run(meaning.warn_of_other_meanings(liar.session(local.heir), [header.description]))
+    asyncio.run(meaning.warn_of_other_values(liar.session(local.heir), [header.description]))
     assert ("what these names mean: scans" in caplog.text) == is_false
 
 
@@ -48,9 +48,9 @@ def test_a_list_warns_of_an_inherited_name_that_cannot_be_used(local, monkeypatc
         yield await store.get("scans")
 
     monkeypatch.setattr(Store, "entries", entries)
-    monkeypatch.setattr(storage_methods, "warn_of_other_meanings", AsyncMock())
+    monkeypatch.setattr(storage_methods, "warn_of_other_values", AsyncMock())
     session = session_of(local, heir, old)
-    session.connection("owner").unary.return_value = as_claimed(StoredDataSet(header=old.encoded, complete=True))
+    session.connection("owner").unary.return_value = as_unverified(StoredDataSet(header=old.encoded, complete=True))
     assert len(asyncio.run(storage_methods.StorageMethods(session).data_sets())) == 1
     assert ("were not passed on: scans" in caplog.text) == is_disputed
     assert by_name(local, heir, old) == (Reason.DIGEST if is_disputed else "ok")
@@ -64,7 +64,7 @@ def test_a_second_removal_gives_no_name_back_to_a_delayed_command(local, monkeyp
     assert by_name(local, heir, old) is Reason.DIGEST
 
     async def remove():
-        await (await Listing.of(session_of(local, heir, old))).remove(old, by_name=True)
+        await (await DataSetChanges.of(session_of(local, heir, old))).remove(old, by_name=True)
 
     delay(monkeypatch, meaning, "rivals", remove)
     refused(Reason.NOT_FOUND, by_name, local, heir, old)

@@ -10,9 +10,9 @@ import pytest
 
 from keyquorum.cluster.heirs import is_own
 from keyquorum.data import storage_methods
-from keyquorum.data.listing import Listing
-from keyquorum.data.small.epochs import Epochs
-from keyquorum.data.store import Entry, Store
+from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.data.store import Store, StoredDataSet
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.transfers import displaced, transferred
 from keyquorum_core.crypto.signing import Identity
@@ -45,7 +45,7 @@ def test_a_push_ends_the_grants_of_a_chain_that_every_custodian_knows(local):
     local.transfer()
     quorums = second_chain(local, replace(local.hospital, identity=Identity.generate()))
     new = local.sealed(local.heir, name="scans")
-    refused(Reason.NO_QUORUM, asyncio.run, asyncio.run(Listing.of(quorums.session(local.heir, new))).name(new))
+    refused(Reason.NO_QUORUM, asyncio.run, asyncio.run(DataSetChanges.of(quorums.session(local.heir, new))).name(new))
     vouch(local.committee, keys=["w1"])
     local.passes(0)
     assert local.uses(grant, local.recoverable) is Reason.REVOKED
@@ -59,8 +59,8 @@ def test_no_epoch_is_released_that_an_earlier_chain_allows(local, monkeypatch):
     local.transfer()
     session = second_chain(local, lost).session(local.heir, local.header)
     state = SimpleNamespace(epochs=[SimpleNamespace(epoch=1, kept=True, release_at=0)])
-    monkeypatch.setattr(Epochs, "state", AsyncMock(return_value=state))
-    assert asyncio.run(Epochs(session, SimpleNamespace(**scope), local.bob.identity.public).release()) == ()
+    monkeypatch.setattr(SecretEpochs, "state", AsyncMock(return_value=state))
+    assert asyncio.run(SecretEpochs(session, SimpleNamespace(**scope), local.bob.identity.public).release()) == ()
 
 
 def test_a_hidden_chain_gives_no_name_back(local):
@@ -104,7 +104,9 @@ def test_a_rewrap_by_name_refuses_another_key(local, monkeypatch):
     quorums = TwoQuorums(local)
     value = DataSetValue(owner="hospital", identity=own.public, name="new", digest=real.digest, key_id=real.key_id)
     quorums.decides(owners_change(local.committee, own, value))
-    monkeypatch.setattr(Store, "get", AsyncMock(return_value=Entry(false, SimpleNamespace(name="new", complete=True))))
+    monkeypatch.setattr(
+        Store, "get", AsyncMock(return_value=StoredDataSet(false, SimpleNamespace(name="new", complete=True)))
+    )
     monkeypatch.setattr(Store, "announce", AsyncMock())
     monkeypatch.setattr(storage_methods, "start_of_body", AsyncMock(return_value=b""))
     monkeypatch.setattr(storage_methods, "rewrap_header", rewrap := AsyncMock())

@@ -8,7 +8,7 @@ import pytest
 
 from keyquorum.admin.operators.bulletins import Trusted, renew
 from keyquorum.jobs.approvals.requests import open_request
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, StateError
@@ -102,7 +102,10 @@ def test_apply_waits_for_what_it_has_compared_during_an_outage(scene, monkeypatc
     newest = {each.digest for each in (*in_ledger.values(), *scene.board.register.chain)}
 
     def outcomes(profile, digests, *_, **__):
-        return {each: Confirmation(Outcome.IN_FORCE if each in newest else Outcome.UNKNOWN, {}) for each in digests}
+        return {
+            each: Confirmation(ChangeOutcome.IN_FORCE if each in newest else ChangeOutcome.UNKNOWN, {})
+            for each in digests
+        }
 
     answers = iter([None])
     monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))

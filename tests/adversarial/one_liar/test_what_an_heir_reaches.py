@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.progress import silent
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
@@ -69,7 +69,7 @@ def test_a_givers_decoy_hides_no_grant_from_a_refusal(local, owner, name):
     local.transfer()
     grant = adds_grant(local, local.heir, local.heir)
     assert local.uses(grant, header) == "ok"
-    listing = asyncio.run(Listing.of(session_of(local, local.heir, header)))
+    listing = asyncio.run(DataSetChanges.of(session_of(local, local.heir, header)))
     assert Grant.peek(grant).id in [each.id for each in asyncio.run(listing.grants_to(header.digest, "alice"))]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.restores.skipped_documents import X, Y, revoke, world
@@ -22,7 +22,7 @@ def test_a_kept_revocation_outlasts_an_unrelated_one(world, first):
     world.miss_decisions()
     enter(c, lost := revoke(world, base, thief))
     digest = peek_bulletin(lost).digest
-    assert ask(c, changes=[digest]).confirmation(digest, restricts=True).outcome is Outcome.IN_FORCE
+    assert ask(c, changes=[digest]).confirmation(digest, restricts=True).outcome is ChangeOutcome.IN_FORCE
     world.continues(*before)
     assert world.asks(world.hospital) is Reason.REVOKED
     world.passes(5000)

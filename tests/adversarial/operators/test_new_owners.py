@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.admin.inbox import custodians
-from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Outcome
+from keyquorum_core.changes.agreement import HELD_BACK, ChangeOutcome, Confirmation
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.trust import delivery
@@ -23,7 +23,7 @@ def test_a_list_is_held_back_until_its_new_owner_is_served(scene):
     digest = listed(scene, "alice", "mallory", "bob")
     with scene.custodian("ch-1") as node:
         assert held_back(node) == (digest,)
-        round_ = delivery.Delivery(node.config)
+        round_ = delivery.DocumentDelivery(node.config)
         round_.member.look()
         round_.install()
         assert held_back(node) == ()
@@ -69,7 +69,7 @@ def test_a_new_list_ends_the_pause_between_two_looks_at_the_board(scene, monkeyp
 
     monkeypatch.setattr(delivery, "time", SimpleNamespace(time=time.time, monotonic=lambda: 0, sleep=sleep))
     with pytest.raises(KeyboardInterrupt):
-        delivery._follow(delivery.Delivery(load_config(scene.root / "ch-1")), lambda: None)
+        delivery._follow(delivery.DocumentDelivery(load_config(scene.root / "ch-1")), lambda: None)
     assert owners_at(scene) == ["alice", "bob"]
     assert pauses[0] < 1
 
@@ -77,7 +77,11 @@ def test_a_new_list_ends_the_pause_between_two_looks_at_the_board(scene, monkeyp
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("digest", "copied_at", "outcome", "ends_at"),
-    [("members", 3, Outcome.IN_FORCE, 3), ("members", 99, Outcome.DECIDED, 6), ("policy", 3, Outcome.DECIDED, 1)],
+    [
+        ("members", 3, ChangeOutcome.IN_FORCE, 3),
+        ("members", 99, ChangeOutcome.DECIDED, 6),
+        ("policy", 3, ChangeOutcome.DECIDED, 1),
+    ],
 )
 def test_a_command_gives_custodians_some_seconds_to_copy_keys(monkeypatch, digest, copied_at, outcome, ends_at):
     asked = []
@@ -89,7 +93,11 @@ def test_a_command_gives_custodians_some_seconds_to_copy_keys(monkeypatch, diges
 
     def stated(*_):
         waits = len(asked) < copied_at
-        return Confirmation(Outcome.DECIDED, {"ch-1": HELD_BACK}) if waits else Confirmation(Outcome.IN_FORCE, {})
+        return (
+            Confirmation(ChangeOutcome.DECIDED, {"ch-1": HELD_BACK})
+            if waits
+            else Confirmation(ChangeOutcome.IN_FORCE, {})
+        )
 
     monkeypatch.setattr(custodians, "_ask", lambda _, read: asyncio.run(read(SimpleNamespace(ask=ask))))
     monkeypatch.setattr(custodians, "newest_outcome", stated)

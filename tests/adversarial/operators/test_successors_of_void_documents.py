@@ -27,7 +27,7 @@ def revoke(scene, monkeypatch, held, answers=(), signers=("olga", "per")):
     """quinn runs the real command and ``fetch``. The coordinator has ``held``."""
     newest = stated(scene, monkeypatch)["revocations"]
     reading = Mock(content=lambda _: newest.envelope, statements=Mock(newest=lambda _: newest))
-    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=AsyncMock(return_value=reading)))
+    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: Mock(ask=AsyncMock(return_value=reading)))
     monkeypatch.setattr(revocations, "_stated", lambda held, *_: held)
     answer = pb.RevocationsState(document=sign_bulletin(held, [key_of(scene, each) for each in signers]))
     connection = Mock(unary=AsyncMock(return_value=answer))
@@ -100,7 +100,7 @@ def test_apply_shows_and_keeps_the_revocations_of_a_void_list(scene, monkeypatch
 def test_apply_takes_no_lift_from_a_void_list(scene):
     _, second = two_lists(scene)
     void = replace(second, version=3, body={"revoked": [], "lifted": second.body["revoked"]})
-    assert revocations.body_after_void(second, void) == second.body
+    assert revocations.body_after_rejected(second, void) == second.body
 
 
 @pytest.mark.sampled(1)

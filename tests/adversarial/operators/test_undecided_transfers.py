@@ -8,7 +8,7 @@ import pytest
 from keyquorum.cli.operators.transfer import _in_words
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.rights.sessions import client
@@ -40,7 +40,7 @@ def test_a_transfer_is_done_only_when_its_end_is_decided(made):
 
 def test_an_undecided_cancellation_gives_a_warning(made, caplog):
     committee, two = made.committee, list(made.committee.ids)[:2]
-    change = Transfer("hospital", made.hospital.identity.public).change(committee.roster, int(committee.clock()))
+    change = OwnerTransfer("hospital", made.hospital.identity.public).change(committee.roster, int(committee.clock()))
     enter(committee, sign_bulletin(change, [made.hospital.identity]), names=two, cosigners=two)
     assert asyncio.run(client(committee, two).owner("hospital")).transfers == ()
     assert "not committed yet" in caplog.text

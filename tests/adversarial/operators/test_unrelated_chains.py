@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.heirs import require_owners_header
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -41,7 +41,7 @@ def slots(scene, keys, new_data=False):
 
 def oldest(scene, keys):
     scope = SimpleNamespace(owner="dora", key_id="key-3", name="secrets")
-    epochs = Epochs(session_of(scene, keys, scene.header), scope, keys.identity.public)
+    epochs = SecretEpochs(session_of(scene, keys, scene.header), scope, keys.identity.public)
     limits = asyncio.run(epochs._oldest(asyncio.run(epochs._holders())))
     return [min(limits), max(limits)]
 
@@ -174,7 +174,7 @@ def epochs_of(scene, keys, monkeypatch):
     monkeypatch.setattr("keyquorum.data.small.epochs.all_epochs", AsyncMock(return_value=records))
     session = session_of(scene, keys, scene.header)
     session.certified, session.profile.cluster = AsyncMock(), "demo"
-    return Epochs(session, SimpleNamespace(owner="dora", key_id="key-3", name="secrets"), keys.identity.public)
+    return SecretEpochs(session, SimpleNamespace(owner="dora", key_id="key-3", name="secrets"), keys.identity.public)
 
 
 def held(scene):

@@ -28,8 +28,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.artifact import encrypt_stream
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
 from keyquorum_core.job.data_notice import REGISTER, recipient_file, slots_file
-from keyquorum_custodian.server.calls.data_notices import DataNoticesService
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
+from keyquorum_runtime.rpc.claimed import as_unverified
 from tests.support.rights.sessions import session_of
 from tests.support.samples.data_files import data_key
 from tests.support.scenes.changes import enter, owners_change
@@ -57,7 +57,7 @@ class Owner:
     async def _list(self, method, request, patient):
         self.scene.passes(1)
         request.owner = "hospital"
-        return as_claimed(await DataNoticesService(self.scene.node).List(request, None))
+        return as_unverified(await DataNoticeStoreService(self.scene.node).List(request, None))
 
     def registered(self, epoch=1):
         self.scene.passes(1)

@@ -11,7 +11,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.types import Run
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.reader import EntryReader
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
 from tests.support.custodian import THREE
@@ -111,7 +111,7 @@ def test_a_restart_forgets_neither_a_run_nor_its_decision(scene):
     committee.nodes["se-1"].gate.release(request)
     committee.nodes.pop("se-1").close()
     runs, run = committee.open("se-1").gate.checks.runs, run_of(request)
-    runs.require_decided(Grant.peek(grant), run.job_id, run.recipient_sha256)
+    runs.require_committed(Grant.peek(grant), run.job_id, run.recipient_sha256)
     with pytest.raises(KeyquorumError, match="no runs left"):
         runs.require_left(Grant.peek(grant), run.job_id, "0" * 64)
 
@@ -124,7 +124,7 @@ def test_a_new_ledger_does_not_begin_the_count_again(scene):
     enter(scene, ask(scene, signed))
     grant = Grant.peek(signed)
     with pytest.raises(KeyquorumError, match="older than this ledger"):
-        Reader(scene.node.keystore, NewLog(), "", lambda: START + 1).runs.require_left(grant, "a" * 26, "0" * 64)
+        EntryReader(scene.node.keystore, NewLog(), "", lambda: START + 1).runs.require_left(grant, "a" * 26, "0" * 64)
 
 
 def test_a_grant_that_is_dated_ahead_has_its_run_in_only_one_ledger(tmp_path):

@@ -27,7 +27,7 @@ from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.workloads import audience, custodian_audience, sealing_info
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.data_notices import dependents
@@ -149,7 +149,7 @@ def test_revoking_the_team_or_the_member_suspends_the_delegation(own, who, check
 def test_the_ledger_and_the_policy_see_who_acted(team):
     team.delegate(delegation := team.person())
     request = team.asks(team.alice)
-    assert Leaf.parse(request.leaf).delegate_sha256 == delegation.digest(team.hospital.identity.public)
+    assert ReleaseEntry.parse(request.leaf).delegate_sha256 == delegation.digest(team.hospital.identity.public)
     team.refuses(team.asks(team.alice, leaf={"delegate_sha256": ""}), "LEAF", "leaf")
     team.refuses(team.asks(team.hospital, leaf={"delegate_sha256": "0" * 64}), "LEAF", "leaf")
     for keys, seen in ((team.alice, ("alice", "")), (team.workload(), ("ci", "github")), (team.hospital, ("", ""))):

@@ -19,7 +19,7 @@ import pytest
 from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.environment.checks import check_jail
+from keyquorum_gpu_worker.environment.checks import check_sandbox
 from keyquorum_gpu_worker.jail.processes import children_of
 from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.worker import Worker
@@ -291,7 +291,7 @@ async def test_a_job_with_too_many_processes_is_ended(machine: Machine) -> None:
 
 
 async def test_fork_bomb_is_contained(machine: Machine) -> None:
-    (limits,) = (each for each in check_jail(machine.scratch)[1] if each.name == "limits")
+    (limits,) = (each for each in check_sandbox(machine.scratch)[1] if each.name == "limits")
     if not limits.ok:
         pytest.skip(limits.detail)
     job = machine.job(

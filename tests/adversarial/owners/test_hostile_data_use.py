@@ -23,10 +23,10 @@ from keyquorum_core.job.manifest import Subject
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.protocol import Leaf, LeaseTerms
+from keyquorum_core.release.protocol import LeaseTerms, ReleaseEntry
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.keys import seeds
-from keyquorum_custodian.keystore.restore_state import Mark
+from keyquorum_custodian.keystore.restore_state import RestoreRecord
 from keyquorum_gpu_worker.attempt.data import JobData
 from tests.support import policies
 from tests.support.bed.clock import START
@@ -237,7 +237,7 @@ def test_the_grantee_never_gets_parts_itself(scene):
     # A grant in a key request asks to decrypt, which the ledger must show and the grant must allow.
     granted = replace(own(scene.committee.owner), data=request.data)
     scene.refuses(granted, "LEAF", "leaf")
-    leaf = replace(Leaf.parse(granted.leaf), data=(scene.header.digest,)).to_bytes()
+    leaf = replace(ReleaseEntry.parse(granted.leaf), data=(scene.header.digest,)).to_bytes()
     scene.refuses(scene.committee.logged(replace(granted, leaf=leaf)), "GRANT")
     scene.refuses(own(scene.hospital, classification="public"), "POLICY")
     scene.refuses(own(scene.hospital, name="files"), "DIGEST")
@@ -271,7 +271,7 @@ def test_data_of_a_withheld_epoch_is_not_opened_for_a_job_of_a_later_one(tmp_pat
     scene = Scene(tmp_path, FIVE[:3], 2)
     try:
         Make.rotate(scene.committee, "key-1").activate()
-        mark = Mark("backup", "statement", "request", 1, proved_at=2, withheld={("key-1", 1): ("de-1",)})
+        mark = RestoreRecord("backup", "statement", "request", 1, proved_at=2, withheld={("key-1", 1): ("de-1",)})
         monkeypatch.setattr(scene.node.restore_state, "mark", mark)
         scene.refuses(scene.request(job=scene.job(epoch=2)), "KEY_STATE")
     finally:

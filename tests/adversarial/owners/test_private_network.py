@@ -13,7 +13,7 @@ import pytest
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_gpu_worker.jail import kernel, namespaces
 from keyquorum_gpu_worker.jail.processes import children_of
-from keyquorum_gpu_worker.network.private import Network, Peer
+from keyquorum_gpu_worker.network.private import Network, NetworkPeer
 from keyquorum_gpu_worker.network.settings import NetworkSettings
 from keyquorum_gpu_worker.network.userspace import start_helper
 from tests.support.machines import lan as machines
@@ -96,7 +96,7 @@ def open_on(lan):
 
 
 def listed(*networks):
-    return [Peer(rank, each.public_key, each.endpoint) for rank, each in enumerate(networks)]
+    return [NetworkPeer(rank, each.public_key, each.endpoint) for rank, each in enumerate(networks)]
 
 
 def joined(*networks):
@@ -263,12 +263,12 @@ def test_a_wrong_list_of_ranks_is_refused_and_changes_nothing(open_on):
         ([own, other], bytes(32)),
         ([own, other], KEY[:31]),
         ([own], KEY),
-        ([own, Peer(0, other.public_key, other.endpoint)], KEY),
-        ([own, Peer(1, own.public_key, other.endpoint)], KEY),
-        ([own, Peer(1, b"short", other.endpoint)], KEY),
+        ([own, NetworkPeer(0, other.public_key, other.endpoint)], KEY),
+        ([own, NetworkPeer(1, own.public_key, other.endpoint)], KEY),
+        ([own, NetworkPeer(1, b"short", other.endpoint)], KEY),
         (listed(second, first), KEY),
-        ([own, Peer(1, other.public_key, f"{other.endpoint}\npreshared_key={'0' * 64}")], KEY),
-        ([own, Peer(1, other.public_key, "name.test:51820")], KEY),
+        ([own, NetworkPeer(1, other.public_key, f"{other.endpoint}\npreshared_key={'0' * 64}")], KEY),
+        ([own, NetworkPeer(1, other.public_key, "name.test:51820")], KEY),
     ):
         with pytest.raises(KeyquorumError) as caught:
             first.join(peers, key)

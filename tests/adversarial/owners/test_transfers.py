@@ -13,7 +13,7 @@ from keyquorum_core.changes.owners import (
     Withdrawal,
 )
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
@@ -143,7 +143,7 @@ def test_what_custodians_signed_counts_for_nothing_after_a_cancellation(scene, h
     scene.announce()
     scene.passes(PERIOD)
     kept = scene.offers()
-    cancel = Transfer("hospital", scene.hospital.identity.public).change(scene.committee.roster, START)
+    cancel = OwnerTransfer("hospital", scene.hospital.identity.public).change(scene.committee.roster, START)
     stop = (
         sign_bulletin(cancel, [scene.hospital.identity]) if how == "cancellation" else scene.revocation(scene.hospital)
     )
@@ -550,7 +550,7 @@ def test_a_new_log_cannot_end_a_waiting_period_before_the_revocation_that_cancel
         node.witness.update(old.update(node.witness.size))
     digest, last = name_of(revocation).digest, old.checkpoint().checkpoint
     assert ask(committee, changes=[digest]).confirmation(digest, restricts=True).outcome == "in force"
-    assert scene.node.changes.index_of(digest) >= scene.node.changes.decided_size
+    assert scene.node.changes.index_of(digest) >= scene.node.changes.committed_size
     *first, revoked = old.contents
     for each in held:
         old.enter(each)
@@ -589,7 +589,7 @@ def test_a_kept_transfer_gives_the_heir_nothing_if_its_last_word_enters_again(sc
     committee, old = scene.committee, scene.committee.ledger
     before, _, last = complete_with_two_words(scene)
     scene.continues(*before)
-    cancel = Transfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
+    cancel = OwnerTransfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
     enter(committee, old.contents[last], sign_bulletin(cancel, [scene.hospital.identity]))
     assert scene.asks(scene.heir, scene.header) != "ok"
 
@@ -616,7 +616,7 @@ def test_an_owner_can_repeat_a_complete_transfer_that_a_new_log_lacks_but_only_t
     scene.miss_decisions()
     scene.transfer()
     scene.continues(*before)
-    value = Transfer("hospital", scene.hospital.identity.public, heir, to.identity.public.fingerprint)
+    value = OwnerTransfer("hospital", scene.hospital.identity.public, heir, to.identity.public.fingerprint)
     change = value.change(scene.committee.roster, int(scene.committee.clock()))
     content = sign_bulletin(change, [scene.hospital.identity])
     enter(scene.committee, content, acceptance(scene.committee, to, content))
@@ -661,7 +661,7 @@ def test_custodians_count_no_period_whose_cancellation_a_new_log_lacks(scene):
     scene.announce()
     withhold_decisions(committee)
     before = list(committee.ledger.contents)
-    cancel = Transfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
+    cancel = OwnerTransfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
     enter(committee, sign_bulletin(cancel, [scene.hospital.identity]))
     scene.continues(*before)
     scene.passes(PERIOD)

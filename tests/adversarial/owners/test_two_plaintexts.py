@@ -11,8 +11,8 @@ from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import decrypt_sealed
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.body import BLOCK_BYTES, BODY_BINDING, MAGIC, body_digest, encrypt_blocks, trailer
-from keyquorum_core.datasets.header import Description, make_header
-from keyquorum_core.datasets.listing import Entry, encode_listing
+from keyquorum_core.datasets.header import DataSetDescription, make_header
+from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import HEADER_BYTES, Segments, decrypt_stream, encrypt_stream
@@ -31,7 +31,7 @@ def sealed(key, named, body):
     """A file with ``body``, whose header has the digest of ``named``."""
     to = SealingKey.open(next(each["envelope"] for each in load("data-set")["vectors"] if each["name"] == "key: valid"))
     owner = Identity.generate()
-    about = Description("demo", "lab", owner.public, "settings", "research", body_size=len(named))
+    about = DataSetDescription("demo", "lab", owner.public, "settings", "research", body_size=len(named))
     about = replace(about, body_sha256=body_digest([hashlib.sha256(named).digest()]))
     return io.BytesIO(MAGIC + body + trailer(make_header(about, key, to, owner).encoded, len(body)))
 
@@ -79,7 +79,7 @@ def test_a_body_that_verifies_under_two_keys_opens_with_one_only(tmp_path):
 
 @pytest.mark.parametrize("layout", ["file", "folder"])
 def test_a_body_with_a_freely_chosen_salt_is_refused(tmp_path, layout):
-    encrypt_stream(USED, io.BytesIO(encode_listing([Entry("a", 1)]) + b"x"), body := io.BytesIO(), BODY_BINDING)
+    encrypt_stream(USED, io.BytesIO(encode_listing([ListedFile("a", 1)]) + b"x"), body := io.BytesIO(), BODY_BINDING)
     refused(Reason.ARTIFACT, decrypt_body, USED, layout, io.BytesIO(body.getvalue()), tmp_path / "out")
 
 

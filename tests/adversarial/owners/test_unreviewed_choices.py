@@ -30,7 +30,7 @@ from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import Manifest, Resources, Subject
 from keyquorum_core.job.options import JobOptions
 from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.outputs import Outputs, collect_outputs
+from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.plaintext import FileWriter, Unpacking, unpack
@@ -156,7 +156,7 @@ def test_under_output_limits_only_a_completed_job_delivers(tmp_path, outcome, co
     data = JobData(None)
     data.limits = {"table.csv": 10}
     data.screen(JobRun(outcome, code, "", bytearray(), {}, 0.0))
-    delivered = data.allowed(Outputs({"table.csv": (tmp_path, 5, False)}, "", too_large=False)).files
+    delivered = data.allowed(JobOutputs({"table.csv": (tmp_path, 5, False)}, "", too_large=False)).files
     assert bool(delivered) is (outcome == "completed")
 
 

@@ -5,7 +5,7 @@ import secrets
 import pytest
 
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import merge
@@ -59,7 +59,7 @@ def test_the_word_of_custodians_that_are_cut_off_names_no_owner(committee):
     def stated():
         question = Question(secrets.token_hex(16), owner="alice")
         signed = signed_statements(committee, question, None)
-        return Statements(committee.roster, question, signed, {}).fingerprint_of("alice")
+        return LedgerStatements(committee.roster, question, signed, {}).fingerprint_of("alice")
 
     committee.clock.now += 2 * DAY
     refused(Reason.NO_QUORUM, stated)

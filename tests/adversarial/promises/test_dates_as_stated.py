@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.admin.status.ends import calendar_of
-from keyquorum.admin.status.stated import Stated
-from keyquorum_core.changes.agreement import Statements
+from keyquorum.admin.status.stated import StatusStatements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
-from keyquorum_custodian.server.calls.description import Description
+from keyquorum_custodian.server.calls.description import CustodianDescriber
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import changes_pb2, custodian_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -26,7 +26,7 @@ def stated(committee, names, liars=()):
     question, envelopes, attached = Question(secrets.token_hex(16), status=True), {}, {}
     for name in names:
         node = committee.nodes[name]
-        described, _, listed = Description(node).attachments()
+        described, _, listed = CustodianDescriber(node).attachments()
         if name in liars:
             message = changes_pb2.EpochList.FromString(listed)
             message.epochs[0].retired_at += 300 * DAY
@@ -34,7 +34,9 @@ def stated(committee, names, liars=()):
         one, two = (hashlib.sha256(each).hexdigest() for each in (described, listed))
         attached |= {one: described, two: listed}
         envelopes[name] = replace(state(node, question), description=one, epochs=two).sign(node.keystore.identity())
-    return Stated(committee.roster.quorum_of(), Statements(committee.roster, question, envelopes, {}), attached, {})
+    return StatusStatements(
+        committee.roster.quorum_of(), LedgerStatements(committee.roster, question, envelopes, {}), attached, {}
+    )
 
 
 def test_two_liars_cannot_postpone_the_date_of_an_erasure(five):

@@ -10,7 +10,7 @@ import pytest
 from keyquorum.cluster.changes import Reading
 from keyquorum.data import notices
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
 from keyquorum_core.changes.epochs import epoch_topic
 from keyquorum_core.changes.owners import DataSetValue
@@ -302,7 +302,7 @@ def test_only_an_operator_cancels_a_rotation(committee, by, consent):
 
 @pytest.mark.parametrize(("key", "epoch"), [("key-1", 2), ("no-key-yet", 1)])
 def test_no_custodian_consents_to_an_unsigned_erasure_of_an_epoch_that_may_still_come(committee, key, epoch):
-    plan = committee.plan(key, epoch, kind=Kind.DESTROY, ordered_by=OrderedBy.POLICY, certificate="ab" * 32)
+    plan = committee.plan(key, epoch, kind=CeremonyKind.DESTROY, ordered_by=OrderedBy.POLICY, certificate="ab" * 32)
     error = refused(Reason.STATE, committee.nodes["ch-1"].ceremonies.propose, unsigned_plan(plan))
     assert "knows no epoch" in error.message
 

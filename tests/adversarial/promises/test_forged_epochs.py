@@ -9,7 +9,7 @@ import pytest
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import Reason
 from keyquorum_core.quorum import Quorum
@@ -24,7 +24,7 @@ def forge(committee, liars, *, rule=None, epoch=2, absent=None, signers=None):
     plan = committee.plan(
         "key-1",
         epoch,
-        kind=Kind.ROTATE,
+        kind=CeremonyKind.ROTATE,
         certificate="0" * 64,
         quorum=Quorum(rule, committee.quorum.committee) if rule else committee.quorum,
         policy=KeyPolicy(absent_at_most=64),
@@ -54,7 +54,7 @@ def test_a_forged_epoch_is_taken_by_no_custodian(tmp_path, size, liars, rule, re
             repair = committee.plan(
                 "key-1",
                 epoch,
-                kind=Kind.REPAIR,
+                kind=CeremonyKind.REPAIR,
                 ordered_by=OrderedBy.POLICY,
                 certificate=forged.digest,
                 quorum=forged.plan.quorum,

@@ -15,13 +15,13 @@ from sqlalchemy import delete, func, select
 
 from keyquorum.admin.operators.outcomes import NewEpoch
 from keyquorum.cli import run
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.keys import record
 from keyquorum.cluster.profile import load_profile
-from keyquorum.console.views import Views
+from keyquorum.console.views import ConsolePages
 from keyquorum.jobs.packed.committee import fetch_committee, open_committee
-from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver, StepAnswers
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
@@ -29,7 +29,7 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
@@ -70,16 +70,16 @@ async def hang(*_):
 
 
 async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(scene, monkeypatch):
-    honest = Driver.ask
+    honest = CeremonyDriver.ask
 
     async def nothing(*_):
         pass
 
     async def ask(self, step, *arguments, **options):
-        return StepAnswers({}, {}) if step is Step.ACTIVATE else await honest(self, step, *arguments, **options)
+        return StepAnswers({}, {}) if step is CeremonyStep.ACTIVATE else await honest(self, step, *arguments, **options)
 
-    monkeypatch.setattr(Driver, "decide", nothing)
-    monkeypatch.setattr(Driver, "ask", ask)
+    monkeypatch.setattr(CeremonyDriver, "decide", nothing)
+    monkeypatch.setattr(CeremonyDriver, "ask", ask)
     async with connect(scene) as client:
         error = await fails(Reason.LEDGER_UNWITNESSED, client.key_rotate("key-1"))
         assert "is not known to be in the ledger" in error.message
@@ -92,7 +92,7 @@ async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(
 
 
 async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_and_fresh(scene, monkeypatch):
-    asked, honest, replayed = [], NewEpoch._require_decided, {}
+    asked, honest, replayed = [], NewEpoch._require_committed, {}
 
     async def ask_again(self, made):
         asked.append(made.plan.epoch)
@@ -108,7 +108,7 @@ async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_
         if lie == "older":
             event.statements.update(replayed)
 
-    monkeypatch.setattr(NewEpoch, "_require_decided", ask_again)
+    monkeypatch.setattr(NewEpoch, "_require_committed", ask_again)
     scene.wire.rewrite("Keys/RunCeremony", edit)
     async with connect(scene) as client:
         for lie in ("none", "one is missing", "older", "late"):
@@ -118,7 +118,7 @@ async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_
 
 
 async def test_nothing_new_goes_under_a_retired_epoch(scene, monkeypatch, tmp_path):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await refuses_new_work_under_epoch_1(scene, monkeypatch, tmp_path)
 
 
@@ -208,8 +208,8 @@ async def test_an_error_about_the_sealing_key_selects_no_other_format(scene):
 
 async def test_a_notice_that_overtakes_an_erasure_cancels_its_ceremony(scene, monkeypatch):
     await scene.generate("short", policy=KeyPolicy(retain_seconds=0))
-    await scene.run(await scene.plan(Kind.ROTATE, "short"))
-    honest = Driver.decide
+    await scene.run(await scene.plan(CeremonyKind.ROTATE, "short"))
+    honest = CeremonyDriver.decide
     async with connect(scene) as client:
 
         async def decide(self, *arguments):
@@ -217,12 +217,14 @@ async def test_a_notice_that_overtakes_an_erasure_cancels_its_ceremony(scene, mo
             await honest(self, *arguments)
 
         with monkeypatch.context() as patch:
-            patch.setattr(Driver, "decide", decide)
-            error = await refusal(scene.run(await scene.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY)))
+            patch.setattr(CeremonyDriver, "decide", decide)
+            error = await refusal(
+                scene.run(await scene.plan(CeremonyKind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+            )
         assert "came too late" in error.message
         assert (await scene.ceremonies("short"))[0].step == "cancelled"
         await client.data_deregister("short", 1, None)
-        await scene.run(await scene.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+        await scene.run(await scene.plan(CeremonyKind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
         call_newest(scene, monkeypatch, 2)
         assert (await client.key("short", 1)).state == "destroyed"
         await fails(Reason.KEY_STATE, client.data_register("short", 1, ["cd" * 32]))
@@ -264,7 +266,7 @@ async def test_no_invented_outage_is_marked_as_verified(scene):
             custodian.health.circuit = "open"
 
     async with connect(scene) as client:
-        views = Views(Mock(client=AsyncMock(return_value=client)), Mock())
+        views = ConsolePages(Mock(client=AsyncMock(return_value=client)), Mock())
 
         async def unverified():
             page = re.sub(r"<[^>]*>", "", (await views.cluster(Mock())).body.decode())
@@ -281,7 +283,7 @@ async def test_no_invented_outage_is_marked_as_verified(scene):
 async def test_the_list_of_keys_has_what_the_coordinator_left_out(scene):
     await scene.generate("key-2")
     earlier = ListKeysResponse(keys=await scene.epochs("key-1"))
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     scene.wire.rewrite("Keys/List", lambda answer: answer.CopyFrom(earlier))
     async with connect(scene) as client:
         assert [(each.key_id, each.epoch) for each in await client.keys()] == [("key-1", 2), ("key-2", 1)]
@@ -291,7 +293,7 @@ async def test_the_list_of_keys_has_what_the_coordinator_left_out(scene):
 
 
 async def test_one_quorum_confirms_active_epochs_and_all_are_asked_if_it_does_not(scene, monkeypatch):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     changes, asked, silent = scene.running.server.changes, [], []
     honest = changes.ask
 
@@ -315,7 +317,7 @@ async def test_one_quorum_confirms_active_epochs_and_all_are_asked_if_it_does_no
 
 
 async def test_decrypt_signs_nothing_unless_a_quorum_confirms_the_epoch(scene, tmp_path):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     async with connect(scene) as client:
         assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
     withhold_statements(scene, *scene.committee.ids)
@@ -350,7 +352,9 @@ async def test_the_status_names_a_key_that_takes_no_new_work(scene, monkeypatch)
 async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scene):
     committee, before = scene.committee, scene.committee.quorum
     await scene.generate("key-3")
-    plan = committee.plan("key-2", 2, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1))
+    plan = committee.plan(
+        "key-2", 2, kind=CeremonyKind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1)
+    )
     made_up = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(before.seed_count)), ("no-1",))
     liars = [committee.nodes[name].keystore.identity() for name in made_up.signers]
     forged = sign_many(liars, CERTIFICATE_TYPE, made_up.to_payload())
@@ -384,13 +388,13 @@ async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scen
 async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene, monkeypatch):
     huge, server = bytes(MAX_MESSAGE - 16), scene.running.server
 
-    def stub(link, honest=Link.stub.fget):
+    def stub(link, honest=CustodianLink.stub.fget):
         found = honest(link)
         receipt = huge if link.id == "no-1" else b"receipt"
         found.RevokeGrant = AsyncMock(return_value=pb.GrantReceipt(receipt=receipt))
         return found
 
-    monkeypatch.setattr(Link, "stub", property(stub))
+    monkeypatch.setattr(CustodianLink, "stub", property(stub))
     told = await tell_custodians(server.fanout, server.changes, pb.RevokeGrantRequest())
     outcome = [sorted(told.receipts), sorted(told.problems)]  # a failed assertion must not print the answer
     scene.wire.rewrite("LedgerCopies/State", lambda answer: setattr(answer, "statement", huge), at="no-1")
@@ -456,7 +460,7 @@ async def test_keys_are_not_called_ready_because_the_coordinator_hides_them(scen
 
 async def test_a_hidden_epoch_is_listed_all_the_same(scene):
     """``rekey`` takes from this list which epochs a stolen folder still opens."""
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     async with connect(scene) as client:
         before = [(each.epoch, each.state, each.roster_digest) for each in await client.key_epochs("key-1")]
         assert [each[:2] for each in before] == [(2, "active"), (1, "retired")]
@@ -496,7 +500,7 @@ async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(s
             await client.key_rotate("key-1")
         await cipher.set_oldest(oldest + 1)
         with monkeypatch.context() as lying:
-            lying.setattr(Changes, "enter", withhold)
+            lying.setattr(ClusterChanges, "enter", withhold)
             with pytest.raises(KeyquorumError, match="it failed"):
                 await cipher.release_epochs()
         release = withheld[oldest - 1]

@@ -36,7 +36,7 @@ class Worker:
             job, committee.roster, committee.quorum, recipient, "worker", clock=committee.clock, terms=terms
         )
         self.answers.ask(evidence=self.request.evidence)
-        self.answers.take_leaf(self.request.leaf, committee.ledger.shown(self.request.leaf))
+        self.answers.take_entry(self.request.leaf, committee.ledger.shown(self.request.leaf))
 
     def hear(self, *names):
         for name in names:

@@ -17,7 +17,7 @@ import pytest
 
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import merge
-from keyquorum_core.deciding import is_deciding
+from keyquorum_core.deciding import is_commit_quorum
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
@@ -27,7 +27,7 @@ from keyquorum_core.operators.roster_entries import IndependentWitness, Operator
 from keyquorum_core.operators.succession import approved_by, open_successor, own_signatures
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.server.calls.description import Description
+from keyquorum_custodian.server.calls.description import CustodianDescriber
 from keyquorum_custodian.trust.roster_files import read_next
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import commit_roster, found_committee
@@ -140,7 +140,7 @@ def test_everybody_sees_the_announcement_while_it_waits(committee: Committee, pe
     assert committee.operator.identity.public.fingerprint in lines
     assert per.identity.public.fingerprint in lines
     assert any("NEW OPERATORS ANNOUNCED" in warning and "per" in warning for warning in node.warnings())
-    assert Description(node).describe().operator_recovery.roster_digest == found.roster.digest
+    assert CustodianDescriber(node).describe().operator_recovery.roster_digest == found.roster.digest
     committee.close()
     assert committee.open("ch-1").operator_recovery.announced == found  # after a restart, too
     committee.close()
@@ -264,7 +264,7 @@ def test_of_two_recoveries_at_the_same_time_at_most_one_succeeds(committee: Comm
         succeeded = 0
         for number in range(len(rosters)):
             signers = {*unqualified, *(name for name, chosen in zip(honest, choice, strict=True) if chosen == number)}
-            succeeded += is_deciding(committee.quorum, signers)
+            succeeded += is_commit_quorum(committee.quorum, signers)
         assert succeeded <= 1
 
 

@@ -17,8 +17,8 @@ from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.derivation import Combination, Combiner, DerivedKey, key_check
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
-from keyquorum_core.job.candidates import Candidate, candidates_of, job_key
-from keyquorum_core.job.statements import Opening
+from keyquorum_core.job.candidates import CandidateKey, candidates_of, job_key
+from keyquorum_core.job.statements import KeyCommitment
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.protocol import encode_share, share_info, sign_answer, window_of
 from keyquorum_gpu_worker.config import load_config
@@ -73,7 +73,7 @@ class OneLiar(FakeCluster):
         encrypt_stream(opened.key.purpose_key("bundle"), io.BytesIO(plain.getvalue()), sealed, bound)
         job.key, job.bundle = opened.key, sealed.getvalue()
         digest = hashlib.sha256(job.bundle).hexdigest()
-        opening = Opening(job.id, job.key.key_check.hex(), digest, len(job.bundle), False, candidates_of(opened))
+        opening = KeyCommitment(job.id, job.key.key_check.hex(), digest, len(job.bundle), False, candidates_of(opened))
         job.opening = opening.sign(self.owner)
 
 
@@ -185,7 +185,7 @@ def test_the_wrapping_of_a_jobs_key_is_pinned():
     opened = Combination(chosen, ("is-1", LIAR), (), False, others=(other,), against=against)
     first, second = candidates_of(opened)
     pad = HKDF(SHA256(), 32, b"c" * 32, b"keyquorum/v1/candidate" + chosen.key_check).derive(other.root)
-    assert second == Candidate(other.key_check.hex(), bytes(each ^ ord("a") for each in pad).hex(), (LIAR,))
+    assert second == CandidateKey(other.key_check.hex(), bytes(each ^ ord("a") for each in pad).hex(), (LIAR,))
     found = Combination(other, ("ch-1", "is-1"), (), False)
     assert job_key(found, (first, second)).key == chosen
     refused(Reason.UNSEAL, job_key, found, (first, dataclasses.replace(second, wrapped="00" * 32)))

@@ -9,7 +9,7 @@ import pytest
 from keyquorum_core.ceremony.harmless import GUARDED, HARMLESS
 from keyquorum_core.ceremony.key_policy import STRICTER, KeyPolicy
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, sign, sign_many
@@ -45,22 +45,22 @@ def test_one_of_two_operators_destroys_nothing(committee):
     [{"retain_seconds": 0}, {"absent_at_most": 2}, {"lease_seconds": 7200}, {"reattest_seconds": 3600}],
     ids=lambda change: next(iter(change)),
 )
-@pytest.mark.parametrize("kind", [Kind.ROTATE, Kind.GENERATE])
+@pytest.mark.parametrize("kind", [CeremonyKind.ROTATE, CeremonyKind.GENERATE])
 def test_weakening_a_policy_takes_both(committee, weaker, kind):
     policy = dataclasses.replace(KeyPolicy(), **weaker)
     alone = by_olga_alone(committee, Make.rotate(committee, "key-1", policy=policy, kind=kind))
     for name in committee.ids:
         refused(Reason.SIGNATURE_MISSING, alone.propose_one, name)
-    if kind is Kind.ROTATE:
+    if kind is CeremonyKind.ROTATE:
         assert Make.rotate(committee, "key-1", policy=policy).activate(), "both operators may"
 
 
 @pytest.mark.parametrize(
     ("before", "after", "kind"),
     [
-        (Suite.MLKEM1024_P384, Suite.MLKEM768_X25519, Kind.ROTATE),
-        (Suite.MLKEM1024_P384, Suite.MLKEM768_X25519, Kind.GENERATE),
-        (Suite.MLKEM768_X25519, Suite.MLKEM1024_P384, Kind.ROTATE),
+        (Suite.MLKEM1024_P384, Suite.MLKEM768_X25519, CeremonyKind.ROTATE),
+        (Suite.MLKEM1024_P384, Suite.MLKEM768_X25519, CeremonyKind.GENERATE),
+        (Suite.MLKEM768_X25519, Suite.MLKEM1024_P384, CeremonyKind.ROTATE),
     ],
     ids=["lower", "lower in a renewal", "higher, which locks the owners out"],
 )
@@ -69,7 +69,7 @@ def test_another_suite_takes_both(committee, before, after, kind):
     alone = by_olga_alone(committee, Make.rotate(committee, "other", suite=after, kind=kind))
     for name in committee.ids:
         assert "changed: suite" in refused(Reason.SIGNATURE_MISSING, alone.propose_one, name).actual
-    if kind is Kind.ROTATE:
+    if kind is CeremonyKind.ROTATE:
         assert Make.rotate(committee, "other", suite=after).activate(), "both operators may"
 
 
@@ -118,7 +118,7 @@ def refused_for(make):
 
 
 def test_a_renewed_epoch_still_waits_for_each_custodian_s_operator(committee):
-    make = Make.rotate(committee, "key-1", kind=Kind.GENERATE)
+    make = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE)
     refused(Reason.APPROVAL, make.propose_one, "ch-1")
     for name in committee.ids:
         approve(committee, name, make.envelope)

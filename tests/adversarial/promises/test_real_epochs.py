@@ -6,7 +6,7 @@ import pytest
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import Identity
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 async def test_an_earlier_quorum_cannot_choose_the_rule_or_the_lease(scene):
     committee, earlier = scene.committee, scene.committee.roster
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     invented = [invent(committee, *place) for place in [("key-1", 2), ("key-1", 3), ("no-key", 2)]]
     await next_roster(scene, rule={"at_least": 3})
     await scene.generate("today")

@@ -16,7 +16,7 @@ from keyquorum_core.ceremony.rebuild import (
     RebuildRequest,
     open_gift,
 )
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.errors import Reason
@@ -50,7 +50,7 @@ def test_an_old_repair_does_not_serve_a_rejected_replacement(tmp_path):
         for name in PRESENT:
             asked = request(stranger, RecipientKey.generate(), routine.plan, clock())
             refused(Reason.CEREMONY, committee.nodes[name].ceremonies.give, routine.id, asked)
-        change = Rebuild(committee, "key-1", 2, "is-1", kind=Kind.REPLACE)
+        change = Rebuild(committee, "key-1", 2, "is-1", kind=CeremonyKind.REPLACE)
         for name in PRESENT:
             ceremonies = committee.nodes[name].ceremonies
             refused(Reason.APPROVAL, change.propose_one, name)
@@ -67,7 +67,7 @@ def test_a_finished_repair_repeats_its_answer_to_the_same_key_only(tmp_path):
         Make.rotate(committee, "key-1", present=PRESENT).activate()
         repair = Rebuild(committee, "key-1", 2, "is-1", ordered_by=OrderedBy.POLICY).give()
         stolen = committee.nodes["is-1"].keystore.identity()
-        for (statement, part), name in zip(repair.gifts, repair.givers, strict=True):
+        for (statement, part), name in zip(repair.gifts, repair.previous_owners, strict=True):
             node = committee.nodes[name]
             refused(
                 Reason.CEREMONY,

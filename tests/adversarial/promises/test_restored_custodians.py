@@ -9,9 +9,9 @@ import dataclasses
 
 import pytest
 
-from keyquorum_core.backup.testimony import Testimony as Said
+from keyquorum_core.backup.testimony import RecoveryStatement as Said
 from keyquorum_core.backup.testimony import sign_testimony
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
 from tests.support.bed.committee import commit_roster
@@ -182,7 +182,7 @@ def test_a_retirement_in_the_future_keeps_no_epoch_open_for_new_jobs(tmp_path, s
     with open_committee(tmp_path, size) as (committee, clock):
         return_among_liars(committee, ME, no_1=every_epoch("retired", clock.now + 9999 * transitions.DAY))
         if size == 3:
-            rotate(committee, kind=Kind.GENERATE)
+            rotate(committee, kind=CeremonyKind.GENERATE)
         else:
             rotate(committee, present=committee.ids[1:])
         pass_time(committee, 3600)

@@ -16,7 +16,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.decide.release.job_starts import START_GRACE
-from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, FirstLeaf
+from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, FirstEntry
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.keys.retired_epochs import DAY, Job, pass_time, served, stop
 from tests.support.scenes.promises import open_committee
@@ -107,7 +107,7 @@ def test_another_jobs_first_leaf_shows_nothing(committee):
     backdated = Job(committee, issued_at=1)
     gate = committee.nodes["ch-1"].gate
     refused(Reason.WRONG_JOB, gate.release, dataclasses.replace(backdated.request(), first=honest.request().first))
-    moved = FirstLeaf(backdated.leaf, committee.ledger.inclusion(honest.index))
+    moved = FirstEntry(backdated.leaf, committee.ledger.inclusion(honest.index))
     refused(Reason.LEDGER_PROOF, gate.release, dataclasses.replace(backdated.request(), first=moved))
 
 

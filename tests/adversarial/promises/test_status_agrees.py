@@ -16,14 +16,14 @@ import pytest
 
 from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.attestation.roots import AMD_ROOTS
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_custodian.outlook.ends import ends
 from keyquorum_custodian.outlook.stored import read_stored
-from keyquorum_custodian.outlook.verdicts import Verdicts
+from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_protos.v1 import outlook_pb2 as pb
-from keyquorum_runtime.outlook.findings import prospect_findings
-from keyquorum_runtime.outlook.prospects import Outlook, Verdict
+from keyquorum_runtime.outlook.findings import readiness_findings
+from keyquorum_runtime.outlook.prospects import CustodianVerdict, ReleaseDryRun
 from keyquorum_runtime.outlook.subjects import split_handles
 from tests.support.fakes.fake_issuer import Issuer
 from tests.support.keys.status import world
@@ -223,9 +223,9 @@ def test_a_status_releases_and_counts_nothing(world):
     assert len(world.attempt(grant)) == 3
     used = world.status()[grant.subject.id]
     assert (used.state, world.attempt(grant)) == ("ended", set())
-    assert not list(prospect_findings([used], world.clock.now)), "a grant that was used up needs no attention"
+    assert not list(readiness_findings([used], world.clock.now)), "a grant that was used up needs no attention"
     revoked = replace(used, refusals=used.refusals | {"ch-1": "REVOKED: the grant is revoked"})
-    assert [each.critical for each in prospect_findings([revoked], world.clock.now)] == [False]
+    assert [each.critical for each in readiness_findings([revoked], world.clock.now)] == [False]
 
 
 def test_a_machine_in_another_region_serves_no_service(world):
@@ -235,7 +235,7 @@ def test_a_machine_in_another_region_serves_no_service(world):
     found = world.status()[service.subject.id]
     assert (found.state, found.serving, world.attempt(service)) == ("fails", ("no-1",), {"no-1"})
     assert "no machine in its regions" in found.cause
-    assert [each.critical for each in prospect_findings([found], world.clock.now)] == [True]
+    assert [each.critical for each in readiness_findings([found], world.clock.now)] == [True]
 
 
 @pytest.mark.quick
@@ -251,7 +251,7 @@ def test_an_owner_over_its_quota_is_refused_until_the_hour_has_passed(world):
 
 
 def is_red(world, status):
-    return any(each.critical for each in prospect_findings(list(status.values()), world.clock.now))
+    return any(each.critical for each in readiness_findings(list(status.values()), world.clock.now))
 
 
 def only(classification):
@@ -349,7 +349,7 @@ def lie(world, answers, name, change):
     """The answers, after this custodian has changed its outlook and signed that."""
     question, envelopes, attached = answers
     identity = world.nodes[name].keystore.identity()
-    statement = Statement.verify(envelopes[name], identity.public)
+    statement = LedgerStatement.verify(envelopes[name], identity.public)
     outlook = pb.Outlook.FromString(attached[statement.outlook])
     change(outlook)
     digest = hashlib.sha256(data := outlook.SerializeToString()).hexdigest()
@@ -372,8 +372,8 @@ def test_the_coordinator_cannot_replay_forge_or_hide_a_verdict(world):
     question, envelopes, attached = after = world.answers()
     assert (world.status(before)[name].state, world.status(after)[name].state) == ("works", "ended")
     assert not world.status((question, before[1], before[2]))[name].works
-    earlier = Statement.verify(before[1]["ch-1"], world.nodes["ch-1"].keystore.identity().public).outlook
-    outlooks = {Statement.peek(each).outlook for each in envelopes.values()}
+    earlier = LedgerStatement.verify(before[1]["ch-1"], world.nodes["ch-1"].keystore.identity().public).outlook
+    outlooks = {LedgerStatement.peek(each).outlook for each in envelopes.values()}
     assert not world.status((question, envelopes, attached | dict.fromkeys(outlooks, before[2][earlier])))[name].works
     assert world.status(after, claimed=[])[name].state == "ended"
 
@@ -411,7 +411,7 @@ def test_one_custodian_can_neither_invent_nor_excuse_nor_postpone(world):
 
 def test_a_custodian_judges_only_signed_documents_and_says_what_it_owes(world):
     documents = world.add_grant(world.add_data()).documents
-    verdicts = Verdicts(world.nodes["ch-1"])
+    verdicts = VerdictCache(world.nodes["ch-1"])
     verdicts.keep({documents.handle: read_stored(documents)})
 
     def pending(**how):
@@ -429,14 +429,17 @@ def test_vectors(vector):
     data = bytes.fromhex(vector["outlook_hex"])
     if vector["expect"] != "ok":
         with pytest.raises(MalformedError):
-            Outlook.parse(data)
+            ReleaseDryRun.parse(data)
         return
-    needs, verdict = Outlook.parse(data).said[pb.Subject(**vector["subject"]).SerializeToString()]
+    needs, verdict = ReleaseDryRun.parse(data).said[pb.Subject(**vector["subject"]).SerializeToString()]
     assert needs == pb.Needs(**vector["needs"]).SerializeToString()
     assert list(pb.Outlook.FromString(data).verdicts) == [said := pb.Verdict(**vector["verdict"])]
     assert (bool(verdict.refusal), verdict.intended, verdict.until) == (bool(said.reason), said.intended, said.until)
 
 
 def test_a_custodian_with_a_revoked_policy_is_not_called_missing():
-    assert "replace the revoked" in Verdict.of_absent("REVOKED: the operators revoked this policy: test").next_step
-    assert "Bring the missing" in Verdict.of_absent("no statement").next_step
+    assert (
+        "replace the revoked"
+        in CustodianVerdict.of_absent("REVOKED: the operators revoked this policy: test").next_step
+    )
+    assert "Bring the missing" in CustodianVerdict.of_absent("no statement").next_step

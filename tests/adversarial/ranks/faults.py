@@ -7,7 +7,7 @@ from pathlib import Path
 
 import keyquorum_coordinator.cli
 import keyquorum_custodian.cli
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_custodian.keys import seeds
 
 LIAR, SLOW, DELAY = "ch-1", "is-1", 2.0
@@ -26,7 +26,7 @@ def run_liar(folder):
 
 def run_coordinator(folder):
     """Only the timing changes."""
-    real = Link._answer
+    real = CustodianLink._answer
 
     def answer(link, message):
         if link.id == SLOW and Path(folder, "slow").exists():
@@ -34,5 +34,5 @@ def run_coordinator(folder):
         else:
             real(link, message)
 
-    Link._answer = answer
+    CustodianLink._answer = answer
     keyquorum_coordinator.cli.app(sys.argv[1:])

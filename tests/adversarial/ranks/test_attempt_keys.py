@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum.jobs.outcomes.verify import _check_ranks
 from keyquorum_core.crypto.hpke import seal
-from keyquorum_core.datasets.parts import Parts
+from keyquorum_core.datasets.parts import DataSetParts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, DerivedKey, encode_contributions
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import parse, payload, sign_manifest
@@ -18,7 +18,7 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import (
     Attempt,
     Card,
-    Note,
+    RankNote,
     attempt_context,
     attempt_digest,
     attempt_key,
@@ -27,7 +27,7 @@ from keyquorum_core.job.ranks import (
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_core.release.protocol import Leaf, encode_share, open_share, share_info, sign_answer
+from keyquorum_core.release.protocol import ReleaseEntry, encode_share, open_share, share_info, sign_answer
 from tests.support.data_sets import Scene
 from tests.support.jobs.meeting import SIGNER, listed, machines
 
@@ -49,8 +49,8 @@ def request_of(scene, job, worker, keys, grant=None):
 def answers_to(scene, job, worker, keys, names=None, liar=None):
     committee, request = scene.committee, request_of(scene, job, worker, keys)
     about = peek_request(request.manifest).binding(), committee.roster, committee.quorum, worker, "worker"
-    answers = Answers(*about, clock=committee.clock, parts=Parts(request.data), ranks=listed(keys))
-    answers._leaf = request.leaf, Leaf.parse(request.leaf).hash()
+    answers = Answers(*about, clock=committee.clock, parts=DataSetParts(request.data), ranks=listed(keys))
+    answers._leaf = request.leaf, ReleaseEntry.parse(request.leaf).hash()
     for node in map(committee.nodes.get, names or committee.ids):
         answer, window = node.gate.release(request), node.windows.current()
         if (name := answer.custodian) == liar:  # only about the attempt's key
@@ -141,7 +141,7 @@ def test_a_worker_refuses_the_leaf_of_another_attempt(scene):
     answers, request = answers_to(scene, job, own, [own, others[0]]), request_of(scene, job, own, [own, others[1]])
     answers.ask(evidence=request.evidence)
     with pytest.raises(RefusedError, match="different ranks"):
-        answers.take_leaf(request.leaf, b"")
+        answers.take_entry(request.leaf, b"")
 
 
 @pytest.mark.slow
@@ -193,7 +193,7 @@ def test_an_owner_accepts_only_the_releases_of_all_ranks_of_one_attempt(shown):
 def test_the_vectors():
     given = json.loads(VECTORS.read_text())
     cards = [Card.parse(each.encode()) for each in given["cards"]]
-    leaf = Leaf.parse(given["leaf"].encode())
+    leaf = ReleaseEntry.parse(given["leaf"].encode())
     context = attempt_context(leaf.key_id, leaf.epoch, bytes.fromhex(leaf.manifest_sha256), leaf.ranks)
     key = DerivedKey(context, bytes.fromhex(given["root"]), b"")
     attempt = Attempt.of(leaf.job_id, cards, bytes.fromhex(given["inputs"]), key)
@@ -210,7 +210,7 @@ def test_the_vectors():
     made = given["attempt_root"]
     derived = replace(key, root=bytes.fromhex(made["derived"]))
     assert attempt_key(derived, [bytes.fromhex(each) for each in made["opened"]]).root.hex() == made["root"]
-    assert attempt.open(1, bytes.fromhex(given["sealed_note_of_rank_1"])) == Note.parse(given["note"].encode())
+    assert attempt.open(1, bytes.fromhex(given["sealed_note_of_rank_1"])) == RankNote.parse(given["note"].encode())
 
 
 def test_a_grant_limits_the_regions_in_which_any_rank_may_run(scene):

@@ -14,12 +14,12 @@ from keyquorum_core.datasets.review import HeldEnd
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.interim import seal_piece
-from keyquorum_core.job.ranks import Attempt, Card, Note
+from keyquorum_core.job.ranks import Attempt, Card, RankNote
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.attempt.ranks import interim, meeting
 from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
-from keyquorum_gpu_worker.attempt.snapshot import ChangedError
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.attempt.snapshot import FilesChangedError
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_gpu_worker.lease import QuorumLease
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.jobs.meeting import (
@@ -130,7 +130,7 @@ def test_the_note_of_one_rank_does_not_pass_as_that_of_another():
     card = Card("ab" * 32, bytes(32), "192.0.2.1:1")
     attempt = Attempt.of(JOB, [card, card], b"", JOB_KEY)
     with pytest.raises(RefusedError):
-        attempt.open(1, attempt.seal(0, Note(1, (0, 0), 0)))
+        attempt.open(1, attempt.seal(0, RankNote(1, (0, 0), 0)))
 
 
 @pytest.mark.slow
@@ -283,7 +283,7 @@ async def test_no_checkpoint_counts_if_a_folder_changes_after_it_was_listed(tmp_
 
         second._look = look_and_change
         ended = await asyncio.gather(first._save_once(tmp_path), second._save_once(tmp_path), return_exceptions=True)
-    assert [type(each) for each in ended] == [ChangedError] * 2
+    assert [type(each) for each in ended] == [FilesChangedError] * 2
     assert (first._kept, second._kept) == ("", "")
 
 
@@ -326,7 +326,7 @@ async def test_a_rank_that_hears_late_of_the_start_passes_on_no_log_that_a_grant
         first.around.log_bytes, first.around.waits = 1 << 20, lambda *_: None
         limited = SimpleNamespace(granted=True, restricted=True, reviewers=())
         execution = RankExecution(first.meeting, first.around, DOCUMENTS, *[None] * 6, limited)
-        execution._parts.fetch_ends = lambda: pytest.fail("the other rank's log was fetched for the grantee")
+        execution._parts.fetch_expiries = lambda: pytest.fail("the other rank's log was fetched for the grantee")
         execution._end = SimpleNamespace(log=bytearray())
         second.meeting.tell(step=meeting.ENDED, failed=True)
         await until(lambda: first.meeting.failed)
@@ -342,13 +342,13 @@ async def test_a_failure_of_which_the_first_rank_hears_before_its_start_is_held_
     async with running(Board()) as (first, second):
         first.around.log_bytes, first.around.waits = 1 << 20, lambda *_: None
         reviewed = SimpleNamespace(granted=True, restricted=True, limits=None, reviewers=("clinic",))
-        end, beat = Ending(JOB, None, 0), SimpleNamespace(cancelled=False)
+        end, beat = JobOutcome(JOB, None, 0), SimpleNamespace(cancelled=False)
         execution = RankExecution(first.meeting, first.around, DOCUMENTS, None, end, beat, *[None] * 3, reviewed)
 
-        async def fetch_ends():
+        async def fetch_expiries():
             execution._parts.ends[1] = HeldEnd("failed", 3, "", 0)
 
-        execution._parts.fetch_ends = fetch_ends
+        execution._parts.fetch_expiries = fetch_expiries
         second.meeting.tell(step=meeting.ENDED, failed=True)
         await until(lambda: first.meeting.failed)
         await execution._prepared(None)  # an error would be signed as `refused`, which the grantee sees

@@ -17,15 +17,15 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import ArtifactDigest, Opening, ResultStatement, open_result, sign_manifest
+from keyquorum_core.job.manifest import ArtifactDigest, KeyCommitment, ResultStatement, open_result, sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
 from keyquorum_gpu_worker.attempt.ranks.parts import end_of
 from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.job_end import JobOutcome
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee
 from tests.support.scenes.gate import gates
@@ -40,7 +40,7 @@ class Job:
         self.committee, owner = committee, committee.owner.identity
         self.manifest = sign_manifest(committee.manifest(options=JobOptions(nodes=2)), owner)
         self.id = peek_request(self.manifest).binding().job_id
-        self.opening = Opening(self.id, "0" * 32, "0" * 64, 1, True).sign(owner)
+        self.opening = KeyCommitment(self.id, "0" * 32, "0" * 64, 1, True).sign(owner)
         self.keys = {
             name: SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate()) for name in "abc"
         }
@@ -63,7 +63,7 @@ class Job:
     def verify(self, ran, shown, change=lambda release: release):
         """The owner's view if the coordinator shows other ranks than those that ``ran``."""
         committee, now = self.committee, int(self.committee.clock())
-        end = Ending(self.id, self.keys[shown[0]], now, self.listed(ran))
+        end = JobOutcome(self.id, self.keys[shown[0]], now, self.listed(ran))
         end.outcome, end.artifacts = "completed", dict.fromkeys(("log", "result"), ArtifactDigest("0" * 64, 1))
         end.sign(now)
         first, second = (self.release(name, shown) for name in shown)
@@ -118,7 +118,7 @@ async def end_under_limits(failing):
     """What the grantee gets if these of four ranks write more than the grant allows, which empties their logs."""
 
     def ending(rank):
-        end = Ending("a" * 26, None, 0)
+        end = JobOutcome("a" * 26, None, 0)
         end.outcome, end.exit_code = "output-too-large" if rank in failing else "completed", 0
         end.log = bytearray(b"" if rank in failing else b"The log is withheld.\n")
         return end
@@ -128,7 +128,7 @@ async def end_under_limits(failing):
     meeting = SimpleNamespace(rank=0, told=nothing)
     limited, end = SimpleNamespace(granted=True, restricted=True, limits={"mean": 8}), ending(0)
     execution = RankExecution(meeting, around, SimpleNamespace(manifest=manifest), None, end, *[None] * 4, limited)
-    execution._begun, execution._parts.fetch_ends, execution._parts.fetch_outputs = True, nothing, nothing
+    execution._begun, execution._parts.fetch_expiries, execution._parts.fetch_outputs = True, nothing, nothing
     for rank in (1, 2, 3):
         execution._parts.ends[rank] = end_of(ending(rank))
         execution._parts.log += ending(rank).log.replace(b"The", b"[rank %d] The" % rank)
@@ -150,13 +150,13 @@ def reviewed_rank(rank, end):
     meeting, beat = SimpleNamespace(rank=rank, told=nothing, failed=True), SimpleNamespace(cancelled=False)
     data = SimpleNamespace(granted=True, restricted=True, limits=None, reviewers=("clinic",))
     execution = RankExecution(meeting, around, SimpleNamespace(manifest=manifest), None, end, beat, *[None] * 3, data)
-    execution._begun, execution._parts.fetch_ends, execution._parts.fetch_outputs = True, nothing, nothing
+    execution._begun, execution._parts.fetch_expiries, execution._parts.fetch_outputs = True, nothing, nothing
     return execution
 
 
 async def test_a_job_cannot_avoid_its_review_by_making_a_stopped_rank_look_cancelled():
     """Rank 2 fails, which stops the others. The job has filled the disk of rank 1, whose reason is then withheld."""
-    ends = [Ending("a" * 26, None, 0) for _ in range(3)]
+    ends = [JobOutcome("a" * 26, None, 0) for _ in range(3)]
     first, second = reviewed_rank(0, ends[0]), reviewed_rank(1, ends[1])
     ends[0].outcome, ends[0].reason = "cancelled", first._stopped_because()
     ends[1].outcome, ends[2].outcome = "cancelled", "failed"
@@ -169,7 +169,7 @@ async def test_a_job_cannot_avoid_its_review_by_making_a_stopped_rank_look_cance
 
 
 async def test_the_words_in_a_failure_do_not_make_a_reviewed_job_look_cancelled():
-    own, failed = Ending("a" * 26, None, 0), Ending("a" * 26, None, 0)
+    own, failed = JobOutcome("a" * 26, None, 0), JobOutcome("a" * 26, None, 0)
     first = reviewed_rank(0, own)
     own.outcome, own.reason = "cancelled", first._stopped_because()
     failed.outcome, failed.reason = "failed", f"cannot run '{own.reason}'"
@@ -182,7 +182,7 @@ async def test_the_words_in_a_failure_do_not_make_a_reviewed_job_look_cancelled(
 @pytest.mark.parametrize("of_the_second", ["completed", "failed", "cancelled"])
 async def test_cancelling_one_rank_does_not_show_before_the_review_how_a_program_ended(of_the_first, of_the_second):
     """The coordinator tells only rank 1 that the job is cancelled. A held result would show that a rank has failed."""
-    ends = [Ending("a" * 26, None, 0) for _ in range(2)]
+    ends = [JobOutcome("a" * 26, None, 0) for _ in range(2)]
     first, second = reviewed_rank(0, ends[0]), reviewed_rank(1, ends[1])
     ends[0].outcome, ends[1].outcome, second._beat.cancelled = of_the_first, of_the_second, True
     await second._ended(None)
@@ -206,7 +206,7 @@ async def test_the_exit_code_of_a_reviewed_job_does_not_decide_whether_a_stoppin
 
 @pytest.mark.parametrize("development", [(False, True), (True, False), (False, False)])
 async def test_the_owner_of_the_data_sees_development_hardware_on_any_rank(monkeypatch, development):
-    first = replace(Leaf.parse(json.loads(VECTORS.read_text())["leaf"].encode()), data=("d" * 64,))
+    first = replace(ReleaseEntry.parse(json.loads(VECTORS.read_text())["leaf"].encode()), data=("d" * 64,))
 
     async def scan(roster, word, see, log, ca, warn):
         for index, key in enumerate(first.ranks):
@@ -219,7 +219,7 @@ async def test_the_owner_of_the_data_sees_development_hardware_on_any_rank(monke
 
 def test_the_vectors_of_the_statement():
     given = json.loads(VECTORS.read_text())
-    leaf, vector = Leaf.parse(given["leaf"].encode()), given["result_statement"]
+    leaf, vector = ReleaseEntry.parse(given["leaf"].encode()), given["result_statement"]
     signer = PublicIdentity.from_bytes(base64.b64decode(vector["signer"]))
     statement = open_result(vector["envelope"].encode(), signer, leaf.job_id)
     assert (statement.ranks, statement.payload()) == (leaf.ranks, vector["payload"].encode())

@@ -9,11 +9,11 @@ from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker import job
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import QuorumLease
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 from tests.support.jobs import meeting as meetings
 
 
@@ -53,12 +53,12 @@ async def waiting(request, monkeypatch):
     first, keys = meetings.Rank(board, "0"), JobKeys.generate(suite_of(RecipientKey.generate().public))
     first.around.beside_others, first.around.said = False, lambda *_: None
     telemetry = SimpleNamespace(close=lambda *_: None)
-    work = job._Work(first.around, as_claimed(pb.Job(seat="0")), first.stop, None, None, telemetry)
+    work = job._Work(first.around, as_unverified(pb.Job(seat="0")), first.stop, None, None, telemetry)
     work._meeting, work._data._first = first.meeting, "the keys of the data sets"
     async with meetings.at_work(meetings.Rank(board, "1")):
         await first.meeting.open(keys)
         first.meeting.take_keys([meetings.key_of(first.meeting.ranks)])
-        lease, end = QuorumLease(0, LeaseTerms(600, 300)), Ending(meetings.JOB, keys, 0)
+        lease, end = QuorumLease(0, LeaseTerms(600, 300)), JobOutcome(meetings.JOB, keys, 0)
         with pytest.raises(UnavailableError) if request.param is WithoutRoom else nullcontext():
             await work._make(meetings.DOCUMENTS, keys, meetings.JOB_KEY, lease, end, None, ExitStack())
     assert (first.stop.lease is None) == (request.param is Refusing)

@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from keyquorum_core.crypto.hpke import seal
-from keyquorum_core.datasets.parts import Parts
+from keyquorum_core.datasets.parts import DataSetParts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combiner, encode_contributions
 from keyquorum_core.job.ranks import attempt_context, attempt_key
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_core.release.protocol import Leaf, encode_share, open_share, share_info, sign_answer
+from keyquorum_core.release.protocol import ReleaseEntry, encode_share, open_share, share_info, sign_answer
 from keyquorum_custodian.keys.seeds import _contributions as contributions
 from tests.support.bed.clock import START
 from tests.support.ceremonies import Make
@@ -43,8 +43,8 @@ def asked(scene, job, quorum):
     request = scene.request(job=job, grant=grant, ranks=listed(keys))
     binding = peek_request(request.manifest).binding()
     about = binding, committee.roster, quorum, keys[0], "worker"
-    answers = Answers(*about, clock=committee.clock, parts=Parts(request.data), ranks=listed(keys))
-    answers._leaf = request.leaf, Leaf.parse(request.leaf).hash()
+    answers = Answers(*about, clock=committee.clock, parts=DataSetParts(request.data), ranks=listed(keys))
+    answers._leaf = request.leaf, ReleaseEntry.parse(request.leaf).hash()
     return request, answers, attempt_context(binding.key_id, binding.epoch, binding.subject, listed(keys))
 
 

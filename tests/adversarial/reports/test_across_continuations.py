@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.admin.operators import rosters
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.handover import sign_handover
 from keyquorum_core.changes.owners import ended
@@ -147,7 +147,7 @@ def test_no_undecided_lift_applies_in_an_undecided_continuation(cluster):
     cluster.node = c.nodes["ch-1"]
     assert cluster.ask("medical") is Reason.POLICY
     assert not asked(cluster.node, "continuation")
-    assert cluster.node.changes.decided_size == 0
+    assert cluster.node.changes.committed_size == 0
 
 
 @pytest.mark.sampled(1)
@@ -273,7 +273,7 @@ def test_a_restored_custodian_in_the_witnesss_fork(tmp_path):
     restoring.approve(c.open("ch-1", shown=False))
     vouch(c, ["ch-1"], ["no-1", "w1"], fork)
     assert not serving(c, ["ch-1"])
-    assert not c.nodes["ch-1"].changes.decided_size
+    assert not c.nodes["ch-1"].changes.committed_size
     c.close()
 
 
@@ -327,6 +327,6 @@ def test_nothing_is_in_force_while_a_removal_is_undecided(tmp_path, how):
     c.ledger.enter(change := revocation(c))
     vouch(c)
     told = outcome(c, change)
-    assert (told.outcome, told.missing.keys()) == (Outcome.UNKNOWN, set(c.ids))
+    assert (told.outcome, told.missing.keys()) == (ChangeOutcome.UNKNOWN, set(c.ids))
     assert all("is not committed yet" in each for each in told.missing.values())
     c.close()

@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import update
 
 from keyquorum.cluster.progress import silent
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
@@ -60,7 +60,7 @@ async def test_a_grant_enters_no_key_that_a_member_has_named(scene, tmp_path, mo
             return False
 
         with monkeypatch.context() as patch:  # as release 0.2 pushed
-            patch.setattr(Listing, "name", unlisted)
+            patch.setattr(DataSetChanges, "name", unlisted)
             await push(scene, alice, tmp_path)
         signer, real = await member(scene, alice, bob), read_sealed(tmp_path / "d.kqs")
         key = await open_header(alice._session, real, silent)
@@ -70,7 +70,7 @@ async def test_a_grant_enters_no_key_that_a_member_has_named(scene, tmp_path, mo
         with find_header(scene, false):
             await alice.grant_create(real.digest, to="bob", until="1d")
         assert (await alice.data_push(tmp_path / "d.kqs")).key_id == "key-1"
-        await fails(Reason.UNKNOWN_KEY, (await Listing.of(alice._session)).name(false))
+        await fails(Reason.UNKNOWN_KEY, (await DataSetChanges.of(alice._session)).name(false))
 
 
 async def test_the_owners_signature_does_not_change_the_key(scene, tmp_path, monkeypatch, caplog):
@@ -143,7 +143,7 @@ async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_p
 
 async def test_a_push_does_not_sign_a_givers_header_of_own_data(owners, tmp_path, monkeypatch):
     monkeypatch.setattr(DataStoreService, "_may_still_store", AsyncMock(return_value=True))  # a hostile coordinator
-    monkeypatch.setattr("keyquorum_coordinator.jobs.revocations.Withdrawals.check_signer", AsyncMock())
+    monkeypatch.setattr("keyquorum_coordinator.jobs.revocations.RevocationsInForce.check_signer", AsyncMock())
     scene, old = owners.scene, owners.new("alice")
     async with connect(scene) as alice:
         await alice.team_add("bob", until="1d", identity=old.identity.public.fingerprint)

@@ -11,7 +11,7 @@ import pytest
 from keyquorum.cli.owners.seal import offline
 from keyquorum.prepare import api as prepare
 from keyquorum_core.changes.epochs import key_topic
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
@@ -50,7 +50,7 @@ async def plant(scene, cipher, old_roster, digest, envelope):
     """For one look-up, the coordinator hides the new rosters, and the liars confirm an invented epoch 2."""
 
     def confirm_invention(answer):
-        said = {name: Statement.peek(answer.statements[name]) for name in LIARS}
+        said = {name: LedgerStatement.peek(answer.statements[name]) for name in LIARS}
         answer.statements.clear()
         for name, s in said.items():
             tag = key_topic("key-1").tag

@@ -8,7 +8,7 @@ from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
-from keyquorum_custodian.ceremonies.destroy import Destroying
+from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CosignedNote
 from tests.support.bed.operator_changes import operators_change
@@ -136,7 +136,7 @@ def test_crash_before_the_erasure_and_then_a_continuation(tmp_path, monkeypatch,
         raise Crash
 
     with monkeypatch.context() as patch:
-        patch.setattr(Destroying, "carry_out", dying)
+        patch.setattr(DestroyParticipant, "carry_out", dying)
         with pytest.raises(Crash):
             s.catch_up(s.c.ledger.size)
     if continued:

@@ -14,14 +14,14 @@ import pytest
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer
 from keyquorum_core.changes.epochs import key_topic
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.header import Description
+from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
-from keyquorum_core.datasets.review import Decision, Reviewer, read_start, write_start
+from keyquorum_core.datasets.review import ReviewDecision, Reviewer, read_start, write_start
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import encode_contributions
 from keyquorum_core.errors import KeyquorumError
@@ -29,7 +29,7 @@ from keyquorum_core.job import manifest as m
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
-from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
+from keyquorum_core.release.protocol import _TERMS, ReleaseEntry, share_info, sign_answer
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -60,7 +60,7 @@ pytestmark = pytest.mark.slow
 
 
 def only_liars(scene, answer, roster, change):
-    said = {x: Statement.peek(answer.statements[x]) for x in LIARS}
+    said = {x: LedgerStatement.peek(answer.statements[x]) for x in LIARS}
     answer.statements.clear()
     for name, s in said.items():
         answer.statements[name] = change(replace(s, roster=roster, ledger_roster=roster)).sign(identity(scene, name))
@@ -73,8 +73,8 @@ def liars_open(scene, client, rule, header, parts, grant=b""):
         payload = b64decode(json.loads(message.request)["payload"])
         request = KeyRequest.parse(payload)
         b, to = SignedRequest(request, payload).binding(), request.owner_hpke
-        named = b.job_id, b.subject.hex(), hashlib.sha256(to).hexdigest(), Leaf.NO_EVIDENCE, "key-1", 1
-        leaf = Leaf(*named, int(time.time()), "owner")
+        named = b.job_id, b.subject.hex(), hashlib.sha256(to).hexdigest(), ReleaseEntry.NO_EVIDENCE, "key-1", 1
+        leaf = ReleaseEntry(*named, int(time.time()), "owner")
         events = [pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=MemoryLog(c.log, time.time).shown(leaf.to_bytes()))]
         for name in LIARS:
             w, own = c.nodes[name].windows.current(), rule.indices_of(name)
@@ -91,7 +91,7 @@ def liars_open(scene, client, rule, header, parts, grant=b""):
 def forged_file(roster, path, owner, owner_identity, signer):
     keys = {i: RecipientKey.generate() for i in range(3)}
     to = SealingKey("key-1", 1, 2**40, (), True, roster, [x.public for x in keys.values()], b"")
-    about = Description("demo", owner, owner_identity, "d", "internal")
+    about = DataSetDescription("demo", owner, owner_identity, "d", "internal")
     header = Sealer(about, to, signer, silent).seal(io.BytesIO(b"forged"), path)
     return header, header.open_parts(keys)
 
@@ -172,7 +172,7 @@ async def test_no_result_of_an_invented_delegate_under_a_destroyed_epoch(scene):
     made = held(job, manifest, [Reviewer("x", stranger.public, key.public)], b"invented")
     outcome = await forged_outcome(scene, manifest, stranger, *made)
     part = read_start(io.BytesIO(made[0])).shares(stranger.public, key)["alice"]
-    decision = Decision(hashlib.sha256(made[0]).hexdigest(), "x", "alice", True)
+    decision = ReviewDecision(hashlib.sha256(made[0]).hexdigest(), "x", "alice", True)
     outcome.decisions.append(decision.carrying(part, c.owner.recipient.public).sign(stranger))
     outcome.artifacts["result"] = made[0]
     async with connect(scene) as alice:

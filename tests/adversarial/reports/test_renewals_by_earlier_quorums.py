@@ -21,7 +21,7 @@ from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import encode_contributions
-from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer
+from keyquorum_core.release.protocol import _TERMS, ReleaseEntry, share_info, sign_answer
 from keyquorum_custodian.keys.seeds import _contributions as contributions
 from keyquorum_gpu_worker.coordinator.documents import open_documents
 from keyquorum_gpu_worker.jail.scratch import choose_base
@@ -103,7 +103,7 @@ async def test_two_of_five_renew_no_lease_on_data_of_the_present_epoch(scene, tm
             async def liars(request):
                 to = EvidenceDocument.parse(request.evidence).hpke_key
                 digests = [hashlib.sha256(x).hexdigest() for x in (to, request.evidence)]
-                leaf = Leaf(
+                leaf = ReleaseEntry(
                     b.job_id, b.subject.hex(), *digests, "key-1", 1, int(time.time()), "worker", development=True
                 )
                 renewals.append(time.time())

@@ -16,7 +16,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.server.calls.collateral import CollateralService
+from keyquorum_custodian.server.calls.collateral import CollateralStoreService
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
@@ -117,7 +117,7 @@ def test_no_custodian_takes_a_replaced_signers_collateral(scene, how):
 
     def keep(key=None, appointment=b"", work=on_the_spot):
         bundle = sign_bundle(CUSTODIANS, {}, appointment, key, version=1, now=int(committee.clock())) if key else b""
-        service = CollateralService(
+        service = CollateralStoreService(
             node.collateral,
             node.issuer_keys,
             node.sources,

@@ -10,7 +10,7 @@ from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.cli.init import issue_certificate
 from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from tests.support import ceremonies
 from tests.support.boards import certificates as members
 from tests.support.boards.by_hand import fresh
@@ -70,10 +70,10 @@ def test_no_renewal_during_a_withdrawal_outlasts_it(scene, tmp_path, late):
 
     def issued(at, replace):
         issue_certificate(config.directory, "owner", "erin", tmp_path / str(at), now=at, replace=replace)
-        return Peer("demo", "owner", "erin", (tmp_path / str(at) / "erin-cert.pem").read_bytes())
+        return AuthenticatedPeer("demo", "owner", "erin", (tmp_path / str(at) / "erin-cert.pem").read_bytes())
 
     def renewed(peer):
-        return Peer("demo", "owner", "erin", Callers(config, lambda: now + late).renew(peer))
+        return AuthenticatedPeer("demo", "owner", "erin", Callers(config, lambda: now + late).renew(peer))
 
     stolen = renewed(renewed(issued(now - 100, False)))
     assert members.is_admitted(scene, renewed(issued(now, True)))

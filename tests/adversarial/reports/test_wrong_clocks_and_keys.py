@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.owners import CipherValue
@@ -97,13 +97,13 @@ async def test_no_earlier_key_refuses_a_hidden_request(owners, monkeypatch):
     ).signed(bob.identity, c.roster, int(time.time()))
     await owners.enter(request)
     digest = name_of(request).digest
-    monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=[request]))
+    monkeypatch.setattr(ClusterChanges, "approval_requests", AsyncMock(return_value=[request]))
     async with connect(owners.scene) as client:
         await client.approve(digest)
         use_key(monkeypatch, client, owners.new("alice"))
         with pytest.raises(KeyquorumError, match="does not count"):
             await client.approve(digest, refuse="stop")
-        monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=[]))
+        monkeypatch.setattr(ClusterChanges, "approval_requests", AsyncMock(return_value=[]))
         with pytest.raises(KeyquorumError, match="does not count"):
             await client.approve(digest, refuse="stop now")
 

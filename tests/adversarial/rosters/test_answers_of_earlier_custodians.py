@@ -17,7 +17,7 @@ from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum.jobs.services import methods as services
 from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene
 from tests.support.client_world import job_folder
@@ -44,14 +44,14 @@ async def push(client, path):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["team", "transfer", "order"])
 async def test_no_right_goes_to_an_identity_of_earlier_custodians(scene, monkeypatch, work):
-    real, first = Statements.fingerprint_of, scene.committee.roster.digest
+    real, first = LedgerStatements.fingerprint_of, scene.committee.roster.digest
 
     def stated(self, name):
         return OTHER if (self.roster, name) == (first, "bob") else real(self, name)
 
-    monkeypatch.setattr(Statements, "fingerprint_of", stated)
+    monkeypatch.setattr(LedgerStatements, "fingerprint_of", stated)
     hold(monkeypatch, GrantMethods, "fingerprint_of", lambda: new_rule(scene))
-    hold(monkeypatch, TransferMethods, "_heir", lambda: new_rule(scene))
+    hold(monkeypatch, TransferMethods, "_new_owner", lambda: new_rule(scene))
     async with connect(scene) as client:
         if work == "team":
             await fails(Reason.ROSTER, client.team_add("bob", until="1d"))
@@ -72,13 +72,15 @@ async def test_no_transfer_is_accepted_from_an_identity_of_earlier_custodians(sc
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("work", ["request", "approve"])
 async def test_a_review_asks_the_present_custodians_about_the_other_party(scene, tmp_path, monkeypatch, work):
-    real, doubted = Statements.agreed, "alice" if work == "request" else "bob"
+    real, doubted = LedgerStatements.agreed, "alice" if work == "request" else "bob"
 
     async def meanwhile():
         await new_rule(scene)
         await bob.key("key-1")
         asked = f"the identity of {doubted}"
-        monkeypatch.setattr(Statements, "agreed", lambda x, what, how: OTHER if what == asked else real(x, what, how))
+        monkeypatch.setattr(
+            LedgerStatements, "agreed", lambda x, what, how: OTHER if what == asked else real(x, what, how)
+        )
 
     job = job_folder(tmp_path / "job")
     (job / "job.toml").write_text((job / "job.toml").read_text() + '\n[data]\n"alice/people" = "/data/people"\n')

@@ -7,7 +7,7 @@ import pytest
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.requests import AdminRequests
 from tests.support.custodian import new_roster
 from tests.support.keys.epochs import committee
 from tests.support.logs.continuations import continue_real_log, show_false_log
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("how", ["late roster", "renewed keys"])
 def test_a_new_custodian_keeps_what_was_reported_as_in_force(committee, monkeypatch, how):
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    monkeypatch.setattr(AdminRequests, "approved", lambda *_: True)
     c = committee
     next_roster(c, add=("jp-1", "JP"), entered=how != "late roster")
     content = revoke(c)

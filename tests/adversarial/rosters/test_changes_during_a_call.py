@@ -12,7 +12,7 @@ from keyquorum.jobs import submit
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum.prepare import api
-from keyquorum.prepare.pipeline import KeySettings
+from keyquorum.prepare.pipeline import PipelineKeySettings
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene
 from tests.support.client_world import job_folder
@@ -64,7 +64,7 @@ async def test_a_delegates_job_goes_on(scene, tmp_path, monkeypatch):
 
 
 async def test_prepare_takes_no_epoch_that_has_ended(scene):
-    settings = KeySettings(key="key-1", classification=ABOUT["classification"])
+    settings = PipelineKeySettings(key="key-1", classification=ABOUT["classification"])
     await rotate(scene)
     async with connect(scene) as client:
         before_next_answer(scene, "Keys/Derive", lambda: seen_rotation(scene, client))

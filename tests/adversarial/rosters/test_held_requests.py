@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from keyquorum.cluster import asking
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_gpu_worker.agent.leasing import Leasing
@@ -36,7 +36,7 @@ async def held(scene, folder, work, meanwhile):
 
     async with connect(scene) as client:
         if work == "sealed file":
-            await scene.run(await scene.plan(Kind.ROTATE))
+            await scene.run(await scene.plan(CeremonyKind.ROTATE))
             assert (await client.encrypt("key-1", b"data", folder / "sealed", **ABOUT)).sealed
         before_next_answer(scene, "Jobs/Open" if work == "job" else "Keys/Derive", change_roster)
         if work == "job":

@@ -82,7 +82,7 @@ async def test_nothing_is_sealed_to_the_key_of_a_replaced_committee(scene, tmp_p
 
 
 async def test_an_early_key_of_replaced_custodians_is_not_used(scene, monkeypatch):
-    answered, look_up, asked = asyncio.Event(), keyed.kept_epoch, []
+    answered, look_up, asked = asyncio.Event(), keyed.retained_epoch, []
 
     async def derive(session, *given, **named):
         asked.append(session.profile.roster.digest)
@@ -98,7 +98,7 @@ async def test_an_early_key_of_replaced_custodians_is_not_used(scene, monkeypatc
     async with connect(scene) as client:
         await client.key("key-1")
         monkeypatch.setattr(keyed, "derive", derive)
-        monkeypatch.setattr(keyed, "kept_epoch", delayed)
+        monkeypatch.setattr(keyed, "retained_epoch", delayed)
         (await client.data_key("key-1", epoch=1, **ABOUT)).close()
         assert asked[-1] == client.profile.roster.digest
 
@@ -115,15 +115,15 @@ async def test_a_roster_that_comes_with_the_question_about_an_erasure_counts(sce
 
 
 async def test_statements_do_not_count_if_the_roster_changes_while_they_are_verified(scene, monkeypatch):
-    real = changes.Statements
+    real = changes.LedgerStatements
 
     def slow(*given):
-        monkeypatch.setattr(changes, "Statements", real)
+        monkeypatch.setattr(changes, "LedgerStatements", real)
         rekey(scene, client.profile)
         return real(*given)
 
     async with connect(scene) as client:
-        monkeypatch.setattr(changes, "Statements", slow)
+        monkeypatch.setattr(changes, "LedgerStatements", slow)
         await fails(Reason.NO_QUORUM, client.key("key-1"))
 
 
@@ -141,7 +141,7 @@ async def test_a_delegate_sends_no_files_under_a_key_of_an_earlier_roster(scene,
     async with connect(scene) as alice:
         await alice.team_add("bob", until="1d", identity=folder / "bob.pub.json")
     async with bobs_profile(scene, 'acts_for = "alice"\n') as bob:
-        monkeypatch.setattr(methods, "require_kept", meanwhile)  # it gets the answer to Submit
+        monkeypatch.setattr(methods, "require_retained", meanwhile)  # it gets the answer to Submit
         monkeypatch.setattr(methods, "send", send)
         with pytest.raises(KeyquorumError):
             await bob.submit(job_folder(tmp_path / "job"), key="key-1")

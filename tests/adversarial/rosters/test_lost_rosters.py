@@ -6,11 +6,11 @@ from unittest.mock import patch
 
 import pytest
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.profile import Profile, load_profile
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import peek_roster, sign_roster
@@ -41,7 +41,7 @@ class Forging(Coordinator):
                 answer.contents.clear()
             self.was_asked = True
             return answer
-        true = Statement.peek(answer.statements.pop("ch-1"))
+        true = LedgerStatement.peek(answer.statements.pop("ch-1"))
         lie = replace(true, roster=false, topics=tuple(replace(each, decided=false) for each in true.topics))
         answer.statements.update({name: lie.sign(key) for name, key in self.keys.items()})
         return answer
@@ -70,11 +70,11 @@ async def test_a_delayed_call_takes_no_file_from_the_decided_roster(changed):
     keys = {"is-1": steal_and_replace(committee, "is-1"), "ch-1": committee.nodes["ch-1"].keystore.identity()}
 
     async def another_command():
-        await Changes(Coordinator(committee, [committee.roster_envelope]), load_profile(profile.path)).ask()
+        await ClusterChanges(Coordinator(committee, [committee.roster_envelope]), load_profile(profile.path)).ask()
         assert load_profile(profile.path).roster == committee.roster
 
     with suppress(KeyquorumError):
-        await Changes(Forging(committee, [*rosters, lost], keys, another_command), profile).ask()
+        await ClusterChanges(Forging(committee, [*rosters, lost], keys, another_command), profile).ask()
     assert load_profile(profile.path).roster.digest == committee.roster.digest
 
 
@@ -93,7 +93,7 @@ async def test_keys_that_the_pinned_roster_has_replaced_appoint_no_operators(fiv
     coordinator = Forging(five, chain, keys)
     coordinator.clock = lambda: first.expires_at + 1
     with pytest.raises(KeyquorumError):
-        await Changes(coordinator, profile).ask()
+        await ClusterChanges(coordinator, profile).ask()
     assert profile.roster.operators == first.operators
 
 
@@ -128,12 +128,12 @@ async def test_a_custodian_that_has_left_and_returned_takes_no_caller_to_its_old
     if DECEIVED not in five.nodes:
         five.open(DECEIVED, shown=False)
     profile = pinning(five, first, second)
-    await Changes(Coordinator(five, []), profile).ask()
+    await ClusterChanges(Coordinator(five, []), profile).ask()
     old.enter(change := withdrawal(five))
     vouch(five, [DECEIVED], [*CORRUPT, "w1"], old)
     assert knowing_decided(five, change) == {DECEIVED}
-    digest, outcome = name_of(change).digest, Outcome.UNKNOWN
+    digest, outcome = name_of(change).digest, ChangeOutcome.UNKNOWN
     with suppress(KeyquorumError):
-        reading = await Changes(Echoing(five, lost, [DECEIVED]), profile).ask(changes=[digest])
+        reading = await ClusterChanges(Echoing(five, lost, [DECEIVED]), profile).ask(changes=[digest])
         outcome = reading.statements.confirmation(digest).outcome
-    assert (outcome, profile.roster.digest) == (Outcome.UNKNOWN, five.roster.digest)
+    assert (outcome, profile.roster.digest) == (ChangeOutcome.UNKNOWN, five.roster.digest)

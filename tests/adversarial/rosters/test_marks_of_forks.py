@@ -9,7 +9,7 @@ import pytest
 from keyquorum.cluster import team
 from keyquorum.cluster.heirs import is_own
 from keyquorum_core.changes.delegations import delegated
-from keyquorum_core.changes.transfers import Transfer, retired
+from keyquorum_core.changes.transfers import OwnerTransfer, retired
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -29,7 +29,7 @@ def test_a_custodian_does_not_repeat_a_transfer_that_replaced_keys_have_ended(wi
     c, disk, now = witnessed, tmp_path_factory.mktemp("disk") / "ch-1", int(witnessed.clock())
     removed, heir = Identity.generate(), c.owner
     fork, stolen = cut_off(c, disk)
-    transfer = Transfer("former", removed.public, heir.name, heir.identity.public.fingerprint)
+    transfer = OwnerTransfer("former", removed.public, heir.name, heir.identity.public.fingerprint)
     change = transfer.change(c.roster, now)
     fork.enter(content := sign_bulletin(change, [removed]))
     fork.enter(acceptance(c, heir, content))
@@ -45,8 +45,8 @@ def test_a_custodian_does_not_repeat_a_transfer_that_replaced_keys_have_ended(wi
 class Stating:
     """A quorum that states one mark until its fork ends."""
 
-    def __init__(self, mark, means, is_decided):
-        self.marks, self.is_decided, self.statements = {mark: means}, is_decided, self
+    def __init__(self, mark, means, is_committed):
+        self.marks, self.is_committed, self.statements = {mark: means}, is_committed, self
 
     async def read(self, topics, contents=False):
         return self
@@ -57,7 +57,7 @@ class Stating:
     latest = newest
 
     def decided(self, mark):
-        return self.newest(mark if self.is_decided else None)
+        return self.newest(mark if self.is_committed else None)
 
     def agreed(self, what, value):
         return ()
@@ -66,35 +66,35 @@ class Stating:
         return False
 
 
-@pytest.mark.parametrize("is_decided", [False, True])
-def test_a_client_remembers_only_a_decided_transfer(is_decided):
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_client_remembers_only_a_decided_transfer(is_committed):
     giver, me = Identity.generate().public, SimpleNamespace(name="alice", owner_identity=Identity.generate().public)
-    quorum = Stating(retired(giver.fingerprint), f"alice alice {me.owner_identity.fingerprint} owner", is_decided)
+    quorum = Stating(retired(giver.fingerprint), f"alice alice {me.owner_identity.fingerprint} owner", is_committed)
     session = SimpleNamespace(changes=lambda _: quorum, unlocked=AsyncMock(return_value=me), inherited=set())
     assert asyncio.run(is_own(session, giver))
     quorum.marks.clear()
-    assert asyncio.run(is_own(session, giver)) == is_decided
+    assert asyncio.run(is_own(session, giver)) == is_committed
 
 
-@pytest.mark.parametrize("is_decided", [False, True])
-def test_a_client_remembers_only_a_decided_delegate(monkeypatch, is_decided):
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_client_remembers_only_a_decided_delegate(monkeypatch, is_committed):
     monkeypatch.setattr(team, "_mark", lambda each: each.delegate)
-    known, quorum = team.KnownDelegates(), Stating("bob", "listed", is_decided)
+    known, quorum = team.KnownDelegates(), Stating("bob", "listed", is_committed)
     job = SimpleNamespace(delegate="bob", signer="bob")
-    for expected in (True, is_decided):
+    for expected in (True, is_committed):
         asyncio.run(known.learn(quorum, [job], "alice"))
         assert known.is_real(job, "alice") == expected
         quorum.marks.clear()
 
 
-@pytest.mark.parametrize(("is_decided", "now"), [(False, 99), (True, 100)], ids=["undecided", "expired"])
-def test_a_held_result_needs_a_decided_delegation_that_is_in_date(monkeypatch, is_decided, now):
-    def check(is_decided, now):
-        asyncio.run(team.require_still_delegated(Stating(mark, f"{'ab' * 16}/100", is_decided), job, lambda: now))
+@pytest.mark.parametrize(("is_committed", "now"), [(False, 99), (True, 100)], ids=["undecided", "expired"])
+def test_a_held_result_needs_a_decided_delegation_that_is_in_date(monkeypatch, is_committed, now):
+    def check(is_committed, now):
+        asyncio.run(team.require_still_delegated(Stating(mark, f"{'ab' * 16}/100", is_committed), job, lambda: now))
 
     mark = delegated("lab", Identity.generate().public, "cd" * 32)
     monkeypatch.setattr(team, "_mark", lambda _: mark)
     bob = SimpleNamespace(name="bob", identity=Identity.generate().public)
     job = SimpleNamespace(delegate=bob, owner="lab", owner_identity=Identity.generate().public)
     check(True, 99)
-    refused(Reason.DELEGATION, check, is_decided, now)
+    refused(Reason.DELEGATION, check, is_committed, now)

@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock, Mock, patch
 import pytest
 
 from keyquorum.admin.inbox.completion import Completion, KeyStep, _late
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.profile import Profile
-from keyquorum.data.small.source import Seen, Source
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum.data.small.source import Seen, SlotKeySource
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import sign_roster
@@ -65,19 +65,19 @@ async def test_an_added_custodian_takes_no_caller_to_its_lost_roster(added_by_bo
     true, earlier = committee.roster, {first.digest: first}
     pins = true, committee.roster_envelope, true.quorum_of()
     profile = Profile("demo", "", "main", *pins, owner=None, operator=None, state_dir=tmp_path, earlier=earlier)
-    await Changes(Coordinator(committee, []), profile).ask()
-    digest, outcome = name_of(change).digest, Outcome.UNKNOWN
+    await ClusterChanges(Coordinator(committee, []), profile).ask()
+    digest, outcome = name_of(change).digest, ChangeOutcome.UNKNOWN
     for _ in range(2):
         with suppress(KeyquorumError):
-            reading = await Changes(Echoing(committee, [lost], [DECEIVED]), profile).ask(changes=[digest])
+            reading = await ClusterChanges(Echoing(committee, [lost], [DECEIVED]), profile).ask(changes=[digest])
             outcome = reading.statements.confirmation(digest).outcome
-    assert (outcome, profile.roster.digest) == (Outcome.UNKNOWN, true.digest)
+    assert (outcome, profile.roster.digest) == (ChangeOutcome.UNKNOWN, true.digest)
 
 
 async def test_a_cipher_forgets_what_it_has_learned_under_a_rival_roster(monkeypatch):
-    monkeypatch.setattr("keyquorum.data.small.source.Epochs", lambda *_: AsyncMock())
+    monkeypatch.setattr("keyquorum.data.small.source.SecretEpochs", lambda *_: AsyncMock())
     session, seen = AsyncMock(connection=Mock()), Seen()
-    source = Source(session, Mock(), Mock(), 0, seen)
+    source = SlotKeySource(session, Mock(), Mock(), 0, seen)
     source._present = Mock(certificate_sha256="same"), Mock()
     for digest, epoch in (("lost", 9), ("decided", 1)):
         session.profile.roster = Mock(version=2, digest=digest)
@@ -98,12 +98,12 @@ async def test_apply_does_not_wait_for_a_replacement_that_came_too_early(scene):
             await scene.running.server.changes.take_offers(decide=True)
             digest = committee.roster.digest
             found = (await client._session.changes().ask(changes=[digest])).statements.confirmation(digest)
-            if found.outcome is Outcome.DECIDED:
+            if found.outcome is ChangeOutcome.DECIDED:
                 break
             await asyncio.sleep(0.2)
-        assert found.outcome is Outcome.DECIDED, found
+        assert found.outcome is ChangeOutcome.DECIDED, found
         assert _late(await client.status(), committee.roster) == []
-    plan = await scene.plan(Kind.REPLACE, target=target)
+    plan = await scene.plan(CeremonyKind.REPLACE, target=target)
     assert (await refusal(scene.run(plan))).reason is Reason.LEDGER_UNWITNESSED
     inbox = Mock(profile=committee.folder / "profile.toml", outcomes=lambda *_, **__: {digest: found})
     view = Mock(pending=lambda _: None, register=Mock(chain=[Mock(digest=digest, roster=committee.roster)]))

@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum.admin.operators import outcomes
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -29,7 +29,9 @@ pytestmark = pytest.mark.slow
 
 def announce(c, giver, name, heir):
     """Enter a transfer and its acceptance. Returns the transfer's digest."""
-    change = Transfer(name, giver.public, heir.name, heir.identity.public.fingerprint).change(c.roster, int(c.clock()))
+    change = OwnerTransfer(name, giver.public, heir.name, heir.identity.public.fingerprint).change(
+        c.roster, int(c.clock())
+    )
     enter(c, content := sign_bulletin(change, [giver]), acceptance(c, heir, content))
     return change.digest
 
@@ -57,8 +59,8 @@ def test_a_second_fork_adds_no_word_to_a_kept_transfer(witnessed, tmp_path_facto
     assert len(c.nodes["ch-1"].waiting.offers()) == 0
 
 
-@pytest.mark.parametrize("is_decided", [False, True])
-def test_only_a_decided_outcome_is_too_late_to_cancel(committee, monkeypatch, is_decided):
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_only_a_decided_outcome_is_too_late_to_cancel(committee, monkeypatch, is_committed):
     async def read(topics):
         return SimpleNamespace(statements=ask(c, topics, names=names))
 
@@ -66,13 +68,13 @@ def test_only_a_decided_outcome_is_too_late_to_cancel(committee, monkeypatch, is
         digest = name_of(content).digest
         return ask(c, changes=[digest], names=names).confirmation(digest, restricts=restricts)
 
-    c, names = committee, committee.ids if is_decided else committee.ids[:2]
+    c, names = committee, committee.ids if is_committed else committee.ids[:2]
     make = Make.rotate(c, "key-1").confirm()
     enter(c, make.certificate, names=names, cosigners=names)
-    monkeypatch.setattr(outcomes, "Changes", lambda *_: SimpleNamespace(read=read, enter=withhold))
+    monkeypatch.setattr(outcomes, "ClusterChanges", lambda *_: SimpleNamespace(read=read, enter=withhold))
     ledger = outcomes.Outcomes(None, SimpleNamespace(roster=c.roster))
     cancelling = ledger.cancel(make.plan.ceremony_id, c.operator.identity, int(c.clock()))
-    refused(Reason.STATE if is_decided else Reason.LEDGER_UNWITNESSED, asyncio.run, cancelling)
+    refused(Reason.STATE if is_committed else Reason.LEDGER_UNWITNESSED, asyncio.run, cancelling)
 
 
 def test_a_false_transfer_releases_no_files_at_a_new_custodian(witnessed, tmp_path_factory):
@@ -98,7 +100,7 @@ def test_a_false_transfer_releases_no_files_at_a_new_custodian(witnessed, tmp_pa
     assert knowing_decided(c, c.roster_envelope) == set(old)
     node = c.nodes["se-1"] = open_copy(c, disk)
     node.witness.update(fork.update(0, cosigned=cosigned))
-    assert node.changes.decided_size == cosigned.checkpoint.size
+    assert node.changes.committed_size == cosigned.checkpoint.size
     assert [each.files for each in dependents(node.keystore, "key-1")] == [1]
 
 

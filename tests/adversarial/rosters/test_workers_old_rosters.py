@@ -23,7 +23,7 @@ from keyquorum_gpu_worker import job as job_module
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.guest.folder import make_folder
 from keyquorum_gpu_worker.guest.volume import Volume
-from keyquorum_gpu_worker.pool.parent import Pool
+from keyquorum_gpu_worker.pool.parent import JobPool
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import hint
@@ -95,7 +95,7 @@ async def test_a_pools_job_starts_from_the_roster_that_the_pool_could_not_save(
         (tmp_path / "roster.json").write_bytes(sign_roster(ended, [thief.operator]))
     claimed = await member.claim(job.id)
     assert member._rosters.current == second
-    await Pool(member, tmp_path, 2)._in_process(claimed, member.share)
+    await JobPool(member, tmp_path, 2)._in_process(claimed, member.share)
     assert job.state == {"replaced": "failed", "ended": "completed"}[on_disk]
 
 

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.gateway.config import Options
 from keyquorum.gateway.process import serving
 from keyquorum_core.errors import Reason, UnavailableError
@@ -117,7 +117,7 @@ async def plugin(client, folder, key="key-1", others=0):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("change", ["rotation", "erasure"])
 async def test_slow_checks_of_other_keys_do_not_keep_the_kms_status(scene, tmp_path, monkeypatch, change):
-    honest, held = Connection.unary, asyncio.Event()
+    honest, held = ClientConnection.unary, asyncio.Event()
 
     async def unary(self, method, request, **options):
         if isinstance(request, GetKeyRequest) and request.key_id.startswith("other"):
@@ -126,7 +126,7 @@ async def test_slow_checks_of_other_keys_do_not_keep_the_kms_status(scene, tmp_p
         return await honest(self, method, request, **options)
 
     async with connect(scene) as client, connect(scene) as operator, plugin(client, tmp_path, others=60) as becomes:
-        monkeypatch.setattr(Connection, "unary", unary)
+        monkeypatch.setattr(ClientConnection, "unary", unary)
         await held.wait()
         await asyncio.sleep(6)
         if change == "rotation":

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.operators.roster import sign_roster
 from tests.support.bed.committee import found_committee
@@ -77,7 +77,7 @@ def test_a_custodian_whose_new_keys_are_decided_deceives_no_caller(five, renewed
     change = withdrawal(five)
     renewed.enter(change)
     vouch(five, [DECEIVED], ["w1"], renewed)
-    assert not (knowing_decided(five, five.roster_envelope) and outcome(five, change, CORRUPT) is Outcome.DECIDED)
+    assert not (knowing_decided(five, five.roster_envelope) and outcome(five, change, CORRUPT) is ChangeOutcome.DECIDED)
 
 
 def test_one_corrupt_witness_of_four_keeps_no_renewed_custodian_in_a_fork(five):

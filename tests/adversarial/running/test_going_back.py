@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.cluster.files.ended_epochs import EndedEpochs
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.server.calls import ledger_copies, release_stream, services
@@ -82,7 +82,7 @@ async def test_a_delayed_check_does_not_bring_back_a_kept_key(scene):
         await cipher.encrypt(b"before")
         await other.prepare()
         async with delayed(scene, other.prepare()):
-            await scene.run(await scene.plan(Kind.ROTATE))
+            await scene.run(await scene.plan(CeremonyKind.ROTATE))
             scene.wire.rewrite("Keys/Get", lambda answer: answer.CopyFrom(first))
             await fails(Reason.EPOCH, cipher.prepare())
         await fails(Reason.EPOCH, cipher.encrypt(b"after"))
@@ -92,7 +92,7 @@ async def test_a_kept_key_ends_when_the_state_shows_its_epoch_destroyed(scene):
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.encrypt(b"before")
-        erasure = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY)))
+        erasure = asyncio.create_task(scene.run(await scene.plan(CeremonyKind.DESTROY)))
         while not erasure.done():
             scene.approve()
             await asyncio.sleep(0.1)
@@ -138,7 +138,7 @@ async def test_a_kept_key_ends_whichever_error_hides_the_rotation(scene, monkeyp
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.encrypt(b"before")
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         scene.wire.rewrite("Keys/Get", edit)
         await fails(Reason.STATE, cipher.prepare())
         await fails(Reason.STATE, cipher.encrypt(b"after"))

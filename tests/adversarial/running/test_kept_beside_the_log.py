@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, ceremony_topic
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason, StateError
@@ -59,7 +59,7 @@ def test_the_client_ends_a_kept_limit_only_with_a_decided_one(c):
     for name in c.ids:
         vouch(c, [name])
     scope = SimpleNamespace(owner="alice", key_id="key-1", name="notes")
-    epochs = Epochs(DirectSession(c), scope, c.owner.identity.public)
+    epochs = SecretEpochs(DirectSession(c), scope, c.owner.identity.public)
     with pytest.raises(StateError, match="may no longer decrypt"):
         asyncio.run(epochs.require_permitted(1))
     vouch(c)

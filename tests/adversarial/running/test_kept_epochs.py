@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.decide.ceremonies.making import check_making
@@ -31,7 +31,9 @@ pytestmark = pytest.mark.slow
 
 def test_a_plan_cannot_follow_the_older_of_two_kept_certificates(committee):
     def fresh(epoch, before, **policy):
-        return committee.plan("key-2", epoch, kind=Kind.GENERATE, certificate=before, policy=KeyPolicy(**policy))
+        return committee.plan(
+            "key-2", epoch, kind=CeremonyKind.GENERATE, certificate=before, policy=KeyPolicy(**policy)
+        )
 
     def lose(plan):
         make, changes = Make(committee, plan), dict(committee.ledger.contents)
@@ -86,7 +88,7 @@ def test_the_client_ends_the_givers_kept_limit_only_with_a_decided_one(c, earlie
     for name in c.ids:
         vouch(c, [name])
     scope = SimpleNamespace(owner="alice", key_id="key-1", name="notes")
-    epochs = Epochs(DirectSession(c), scope, c.owner.identity.public)
+    epochs = SecretEpochs(DirectSession(c), scope, c.owner.identity.public)
     with pytest.raises(StateError, match="may no longer decrypt"):
         asyncio.run(epochs.require_permitted(1))
     vouch(c)

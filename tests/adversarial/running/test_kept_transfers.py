@@ -6,17 +6,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.meaning import warn_of_other_meanings
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.meaning import warn_of_other_values
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.errors import RefusedError, StateError
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import NOTHING
-from keyquorum_custodian.decide.owners.control import Control
-from keyquorum_custodian.decide.owners.vouching import Vouching
+from keyquorum_custodian.decide.owners.control import NameControl
+from keyquorum_custodian.decide.owners.vouching import TransferVouching
 from keyquorum_custodian.decide.release.slots import check_slots
 from keyquorum_custodian.decide.views import Sources
 from tests.support.bed.direct_client import DirectSession
@@ -76,9 +76,9 @@ def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlie
         fork.enter(word)
     vouch(c, [CUT_OFF], log=fork)
     giver = c.owner.identity
-    c.ledger.enter(sign_bulletin(Transfer("alice", giver.public).change(c.roster, int(c.clock())), [giver]))
+    c.ledger.enter(sign_bulletin(OwnerTransfer("alice", giver.public).change(c.roster, int(c.clock())), [giver]))
     rejoin(c)
-    theft = Transfer("alice", earlier[1].identity.public, "alice", "d" * 64, by_operators=True)
+    theft = OwnerTransfer("alice", earlier[1].identity.public, "alice", "d" * 64, by_operators=True)
     for node in (c.nodes[HONEST], c.nodes[CUT_OFF]):
         with pytest.raises(RefusedError, match="alice has another identity"):
             node.vouching.require_credible(theft)
@@ -89,7 +89,7 @@ def test_a_forks_transfer_lets_no_operators_take_a_present_owners_name(c, earlie
 def test_a_list_warns_of_a_name_that_a_fork_disputes(c, caplog, shown):
     decide_beside_a_fork(c, push(c, SECOND), push(c, FIRST))
     about = SimpleNamespace(owner="alice", name="cohort", owner_identity=c.owner.identity.public, digest=shown)
-    asyncio.run(warn_of_other_meanings(DirectSession(c), [about]))
+    asyncio.run(warn_of_other_values(DirectSession(c), [about]))
     assert "what these names mean: cohort" in caplog.text
 
 
@@ -103,7 +103,7 @@ def test_a_forks_limit_hides_no_undecided_higher_one(c):
         vouch(c, [name])
     scope = SimpleNamespace(owner="alice", key_id="key-1", name="notes")
     with pytest.raises(StateError, match="may no longer decrypt"):
-        asyncio.run(Epochs(DirectSession(c), scope, c.owner.identity.public).require_permitted(2))
+        asyncio.run(SecretEpochs(DirectSession(c), scope, c.owner.identity.public).require_permitted(2))
 
 
 def test_a_forks_list_of_members_hides_no_listed_owner(c):
@@ -116,8 +116,8 @@ def test_a_forks_list_of_members_hides_no_listed_owner(c):
 
     decide_beside_a_fork(c, members(SECOND), members(FIRST))
     giver, node = c.owner.identity.public, c.nodes[CUT_OFF]
-    no_lists = Control(node.owners, Sources(node.changes, Documents({}), node.roster))
+    no_lists = NameControl(node.owners, Sources(node.changes, Documents({}), node.roster))
     identities = SimpleNamespace(is_known=bool, of={FIRST: giver.fingerprint, SECOND: "c" * 64}.get)
-    transfer = Transfer("alice", giver, "bob", "d" * 64)
+    transfer = OwnerTransfer("alice", giver, "bob", "d" * 64)
     with pytest.raises(RefusedError, match="the last listed alice"):
-        Vouching(no_lists, identities, None).require_no_listed_third(transfer)
+        TransferVouching(no_lists, identities, None).require_no_listed_third(transfer)

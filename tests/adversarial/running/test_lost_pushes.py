@@ -5,13 +5,13 @@ import time
 
 import pytest
 
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.restoring import continuing
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import Reason
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from tests.support.bed.cluster import connect, fails, next_roster, running_cluster
 from tests.support.keys.held_requests import delay
 from tests.support.rights.services import owners
@@ -36,7 +36,7 @@ async def lose_the_push(scene, monkeypatch):
             await append(self, offered, **how)
 
     def copy_others(*given):
-        return [each for each in copied(*given) if Change.parse(each[1]).kind != "data-set"]
+        return [each for each in copied(*given) if ChangeEntry.parse(each[1]).kind != "data-set"]
 
     monkeypatch.setattr(changes, "append", append_others)
     monkeypatch.setattr(continuing, "_changes", copy_others)
@@ -60,7 +60,7 @@ async def test_the_same_file_can_be_pushed_after_a_lost_push(owners, monkeypatch
 
     async with connect(owners.scene) as client:
         path = await sealed(owners, client)
-        delay(monkeypatch, Listing, "name", withhold)
+        delay(monkeypatch, DataSetChanges, "name", withhold)
         pushed = await client.data_push(path)
     await lose_the_push(owners.scene, monkeypatch)
     async with connect(owners.scene) as client:

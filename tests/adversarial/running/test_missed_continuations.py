@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import peek_roster
@@ -105,7 +105,7 @@ def test_no_withdrawal_in_the_old_log_is_called_decided_while_others_serve_witho
     reported = outcome(five, change, CORRUPT)
     later(five)
     vouch(five, others(five), WITNESS)
-    assert not (reported is Outcome.DECIDED and serving(five, ["ch-2", "jp-1"]))
+    assert not (reported is ChangeOutcome.DECIDED and serving(five, ["ch-2", "jp-1"]))
 
 
 @pytest.mark.sampled(1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from tests.support.custodian import new_roster
 from tests.support.logs.missed_rosters import (
     CORRUPT,
@@ -45,7 +45,7 @@ def test_no_withdrawal_is_called_decided_while_others_serve_without_it(three, gr
     vouch(three, [DECEIVED], CORRUPT, fork)
     reported = outcome(three, change, CORRUPT)
     run_both(three, fork, keys)
-    assert not (reported is Outcome.DECIDED and serving(three, ["jp-1", "se-1"]))
+    assert not (reported is ChangeOutcome.DECIDED and serving(three, ["jp-1", "se-1"]))
 
 
 @pytest.mark.sampled(1)
@@ -83,7 +83,7 @@ def test_replaced_keys_deceive_no_caller_with_the_new_roster(five):
     reported = outcome(five, change, CORRUPT)
     later(five)
     vouch(five, others(five))
-    assert not (reported is Outcome.DECIDED and serving(five, ["ch-2"]))
+    assert not (reported is ChangeOutcome.DECIDED and serving(five, ["ch-2"]))
 
 
 def test_a_custodian_may_miss_one_replacement_but_not_two_in_a_row(five):

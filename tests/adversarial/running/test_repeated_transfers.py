@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum_core.changes.owners import CipherValue, Notice
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 def repeat(scene, giver, heir):
     committee = scene.committee
-    value = Transfer(giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint)
+    value = OwnerTransfer(giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint)
     content = sign_bulletin(value.change(committee.roster, int(committee.clock())), [giver.identity])
     enter(committee, content, acceptance(committee, heir, content))
     scene.passes(PERIOD)

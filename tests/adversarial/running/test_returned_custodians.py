@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.operators.roster import peek_roster
@@ -97,7 +97,7 @@ def test_a_returned_custodian_deceives_no_caller(three, returned):
     change = withdrawal(three)
     fork.enter(change)
     run_both(three, fork, keys)
-    assert not (outcome(three, change, CORRUPT) is Outcome.DECIDED and serving(three, ["jp-1", "se-1"]))
+    assert not (outcome(three, change, CORRUPT) is ChangeOutcome.DECIDED and serving(three, ["jp-1", "se-1"]))
 
 
 @pytest.mark.sampled(1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.operators.roster import peek_roster
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import new_roster
@@ -155,4 +155,4 @@ def test_an_added_custodian_with_a_lost_roster_deceives_no_caller(added_twice):
     for each in committee.ledger.contents.values():
         old.enter(each)
     vouch(committee, [DECEIVED], [*CORRUPT, "w1"], old)
-    assert outcome(committee, change, CORRUPT) is Outcome.UNKNOWN
+    assert outcome(committee, change, CORRUPT) is ChangeOutcome.UNKNOWN

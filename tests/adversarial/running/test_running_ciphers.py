@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason
 from keyquorum_core.release.ciphertext import epoch_of
 from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene
@@ -32,7 +32,7 @@ async def test_a_kept_key_ends_when_a_quorum_states_a_later_epoch(scene):
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.encrypt(b"before")
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         scene.wire.rewrite("Keys/Get", lambda answer: answer.CopyFrom(first))
         await fails(Reason.EPOCH, cipher.prepare())
         await fails(Reason.EPOCH, cipher.encrypt(b"after"))
@@ -42,7 +42,7 @@ async def test_a_kept_key_ends_when_a_check_finds_its_epoch_destroyed(scene):
     async with connect(scene) as client:
         cipher = client.cipher("key-1", reuse="1d", **ABOUT)
         await cipher.encrypt(b"before")
-        erasure = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY)))
+        erasure = asyncio.create_task(scene.run(await scene.plan(CeremonyKind.DESTROY)))
         while not erasure.done():
             scene.approve()
             await asyncio.sleep(0.1)
@@ -78,7 +78,7 @@ async def test_a_later_call_shares_no_delayed_key_of_an_ended_epoch(scene):
         held, free = hold_answers(stub(client))
         first = asyncio.create_task(cipher.encrypt(b"before"))
         await held.wait()
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         assert (await client.key("key-1")).epoch == 2
         later = asyncio.create_task(cipher.encrypt(b"after"))
         await asyncio.sleep(0.1)

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.admin.status import cluster
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.data.small.epochs import REGISTER
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_custodian.server.calls import description, ledger_copies
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -43,7 +43,7 @@ async def test_an_outdated_statement_no_longer_verifies_an_epoch(five, monkeypat
         lambda n, q: replace(state(n, q), history="ab" * 32) if n.config.id in LIARS else state(n, q),
     )
     await five.servers.pop(CUT).stop(0)  # it gets only questions from now on, and answers them honestly
-    await five.run(await five.plan(Kind.ROTATE, "key-2"))
+    await five.run(await five.plan(CeremonyKind.ROTATE, "key-2"))
     age = 0
 
     def show_earlier_epochs(status):
@@ -54,7 +54,7 @@ async def test_an_outdated_statement_no_longer_verifies_an_epoch(five, monkeypat
 
     def add_old_statement(answer):
         question = next(call.requests[0].question for call in reversed(asked) if call.requests[0].question.status)
-        described, digest, listed = description.Description(node).attachments()
+        described, digest, listed = description.CustodianDescriber(node).attachments()
         own = hashlib.sha256(described).hexdigest()
         said = replace(state(node, ledger_copies.read_question(question)), description=own, epochs=digest)
         answer.statements[CUT] = replace(said, decided_at=said.decided_at - age).sign(node.identity)
@@ -76,13 +76,13 @@ async def test_an_outdated_statement_no_longer_verifies_an_epoch(five, monkeypat
 async def test_an_invented_certificate_ends_with_its_roster(scene, monkeypatch):
     without_previous_rules(monkeypatch)
     committee, liars, hide = scene.committee, ("is-1", "no-1"), True
-    plan = committee.plan("key-2", 2, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(canary=True))
+    plan = committee.plan("key-2", 2, kind=CeremonyKind.ROTATE, certificate="0" * 64, policy=KeyPolicy(canary=True))
     async with connect(scene) as client:
         await next_roster(scene, rule={"at_least": 3})
         plan = replace(plan, roster_digest=committee.roster.digest)
         made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(plan.quorum.seed_count)), ("ch-1",))
         envelope = sign_many([committee.nodes[x].identity for x in liars], CERTIFICATE_TYPE, made.to_payload())
-        honest = Connection.unary
+        honest = ClientConnection.unary
 
         async def unary(self, method, request, **options):
             if isinstance(request, pb.GetKeyRequest) and request.key_id == "key-2":
@@ -95,7 +95,7 @@ async def test_an_invented_certificate_ends_with_its_roster(scene, monkeypatch):
                 answer.statements.clear()
             return answer
 
-        monkeypatch.setattr(Connection, "unary", unary)
+        monkeypatch.setattr(ClientConnection, "unary", unary)
         await client.status()
         hide = False
         await client.status()

@@ -11,7 +11,7 @@ from keyquorum_coordinator.ledger.restoring.lost_log import change_id
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL
 from keyquorum_core.changes.handover import sign_handover
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tiles import MAX_ENTRY
@@ -47,7 +47,7 @@ async def test_a_change_that_was_entered_under_another_topic_is_entered_again_on
     """No one can sign a handover again, because the old key is gone."""
     server, now = scene.running.server, int(scene.committee.clock())
     handover = sign_handover(Identity.generate(), Identity.generate().public, scene.committee.roster, now)
-    leaf = leaf_of(handover, now)
+    leaf = ledger_entry_of(handover, now)
     await server.changes.contents.keep(handover)
     for count, false in enumerate((replace(leaf, topic_sha256="0" * 64), replace(leaf, kind="roster"))):
         await server.sequencer.append(false.to_bytes(), change_id(leaf.content_sha256, count))

@@ -11,14 +11,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.restoring import continuing, lost_log
-from keyquorum_coordinator.ledger.restoring.lost_log import Report, in_order
+from keyquorum_coordinator.ledger.restoring.lost_log import CustodianReport, in_order
 from keyquorum_core.changes.owners import ServiceValue, ended
-from keyquorum_core.changes.rules import MAX_CONTENT, leaf_of
+from keyquorum_core.changes.rules import MAX_CONTENT, ledger_entry_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
@@ -94,10 +94,10 @@ def test_a_new_log_repeats_whatever_a_hostile_coordinator_had_decided(committee,
     log, change = committee.ledger, revoke(committee)
     payload = b64decode(loads(committee.roster_envelope)["payload"])
     content = log.contents[log.size] = {"malformed": b"?", "empty": b"", "a bare payload": payload}.get(odd, change)
-    leaf = leaf_of(change, committee.clock.now + DAY * (odd == "from the future"))
+    leaf = ledger_entry_of(change, committee.clock.now + DAY * (odd == "from the future"))
     log.append(replace(leaf, content_sha256=hashlib.sha256(content).hexdigest()).to_bytes())
     vouch(committee)
-    assert {node.changes.decided_size for node in committee.nodes.values()} == {log.size}
+    assert {node.changes.committed_size for node in committee.nodes.values()} == {log.size}
     continue_honestly(committee)
 
 
@@ -149,11 +149,11 @@ def test_an_undecided_change_at_one_custodian_does_not_set_the_time_of_a_new_log
 def test_decided_leaves_come_first_and_nothing_is_left_out(reports, expected):
     def leaves(names):
         return [
-            Change(kind="withdrawal", topic_sha256="0" * 64, content_sha256=each * 64, time=1).to_bytes()
+            ChangeEntry(kind="withdrawal", topic_sha256="0" * 64, content_sha256=each * 64, time=1).to_bytes()
             for each in names
         ]
 
-    for order in permutations(Report(leaves(names), decided) for names, decided in reports):
+    for order in permutations(CustodianReport(leaves(names), decided) for names, decided in reports):
         assert list(in_order(order).values()) == leaves(expected)
 
 
@@ -171,13 +171,13 @@ def test_a_decision_is_on_the_disk_before_it_is_stated(committee, monkeypatch):
     assert committee.ledger.size in on_disk
     committee.ledger.append(b"a release does not wait for the disk")
     vouch(committee)
-    assert committee.nodes["ch-1"].changes.decided_size == committee.ledger.size
+    assert committee.nodes["ch-1"].changes.committed_size == committee.ledger.size
     assert committee.ledger.size not in on_disk
 
 
 def too_large(committee):
     content = bytes(MAX_CONTENT + 1)
-    leaf = leaf_of(committee.roster_envelope, committee.clock.now)
+    leaf = ledger_entry_of(committee.roster_envelope, committee.clock.now)
     return replace(leaf, content_sha256=hashlib.sha256(content).hexdigest()).to_bytes(), content
 
 
@@ -186,7 +186,7 @@ def test_no_content_is_decided_that_an_honest_coordinator_could_not_send_again(c
     leaf, log.contents[size] = too_large(committee)
     log.append(leaf)
     vouch(committee)
-    assert {node.changes.decided_size for node in committee.nodes.values()} == {size}
+    assert {node.changes.committed_size for node in committee.nodes.values()} == {size}
     continue_honestly(committee)
 
 
@@ -245,7 +245,7 @@ async def test_a_custodian_cannot_make_a_roster_void_for_good(scene, monkeypatch
 
     async def read(self, request, context):
         content = committee.roster_envelope
-        leaf = leaf_of(content, int(committee.clock()))
+        leaf = ledger_entry_of(content, int(committee.clock()))
         if self._node.config.id != "ch-1":
             return await honest(self, request, context)
         if lie == "another topic":
@@ -258,7 +258,7 @@ async def test_a_custodian_cannot_make_a_roster_void_for_good(scene, monkeypatch
     monkeypatch.setattr("tests.support.bed.cluster.write_roster", install)
     if lie == "before its predecessor":
         with monkeypatch.context() as patch:
-            patch.setattr(Changes, "append", AsyncMock())
+            patch.setattr(ChangeRecorder, "append", AsyncMock())
             await next_roster(scene)
             await scene.running.stop()
             scene.running = SimpleNamespace(config=scene.running.config, stop=AsyncMock())

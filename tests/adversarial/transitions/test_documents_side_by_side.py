@@ -15,7 +15,7 @@ import keyquorum.cli
 from keyquorum.admin.operators import bulletins, revocations
 from keyquorum.admin.operators.subjects import resolve
 from keyquorum.cli.operators import revoke as command
-from keyquorum_core.changes.agreement import Outcome, Statements
+from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
@@ -29,11 +29,11 @@ from keyquorum_core.revocations import Revocation
 from keyquorum_core.subjects import MAX_FOUND
 from keyquorum_custodian.outlook.ends import ends, obstacle
 from keyquorum_custodian.outlook.judge import Judge
-from keyquorum_custodian.outlook.workers import Workers
+from keyquorum_custodian.outlook.workers import WorkerCandidates
 from keyquorum_custodian.server.calls.subjects import subjects as stated_subjects
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 from tests.support import board
 from tests.support.boards import founded as hidden
 from tests.support.boards.founded import founded, scene
@@ -202,7 +202,7 @@ def test_a_first_inspection_is_not_hidden_from_the_policy(cluster, accept):
     body["machines"][0]["inspection"] = {"by": "the host", "date": "2020-01-01"}
     cluster.enter(cluster.change("inventory", body))
     assert cluster.ask(worker=True) in (Reason.POLICY, Reason.APPROVAL)
-    assert bool(Workers(cluster.node)._machines) == (accept == "automatic")
+    assert bool(WorkerCandidates(cluster.node)._machines) == (accept == "automatic")
 
 
 @pytest.mark.sampled(1)
@@ -319,7 +319,7 @@ def revoke(cluster, monkeypatch):
 
     def run(target, text, asked=None, listed=(), **options):
         question = Question("0" * 32, (), (), "", subject=f"{target} {text}")
-        stated = Statements(committee.roster, question, changes.signed_statements(committee, question, asked), {})
+        stated = LedgerStatements(committee.roster, question, changes.signed_statements(committee, question, asked), {})
         session = Mock(changes=lambda _: Mock(about_subject=AsyncMock(return_value=stated)))
         client = Mock(subjects=lambda *wanted: asyncio.run(resolve(session, *wanted)))
         monkeypatch.setattr(command.output, "client_of", lambda *_: nullcontext(client))
@@ -330,7 +330,7 @@ def revoke(cluster, monkeypatch):
             return subjects
         changes.enter(committee, revocation := list_of(target, subjects))
         digest = peek_bulletin(revocation).digest
-        assert changes.ask(committee, changes=[digest]).confirmation(digest).outcome is Outcome.IN_FORCE
+        assert changes.ask(committee, changes=[digest]).confirmation(digest).outcome is ChangeOutcome.IN_FORCE
         return subjects
 
     return run
@@ -398,7 +398,9 @@ def test_a_listed_owner_does_not_hide_one_that_begins_alike_if_the_coordinator_d
 ):
     identity = cluster.committee.owner.identity.public
     said = FindSubjectResponse(owners=[{"identity": identity.to_bytes()}])
-    monkeypatch.setattr("keyquorum.admin.operators.subjects._ask_coordinator", AsyncMock(return_value=as_claimed(said)))
+    monkeypatch.setattr(
+        "keyquorum.admin.operators.subjects._ask_coordinator", AsyncMock(return_value=as_unverified(said))
+    )
     short = identity.fingerprint[:12]
     refused(Reason.NOT_FOUND, lambda: revoke("owner", short, asked=["ch-1"], listed=[f"{short:0<64}"]))
 

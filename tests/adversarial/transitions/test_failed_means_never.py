@@ -41,9 +41,9 @@ def test_a_decided_rotation(five, monkeypatch, lie):
         edits = {others[0]: denial, others[1]: denial, behind: {}}
     reading = Reading(stated(five, Question("0" * 32, (topic.tag,), (made.digest,)), edits), {})
     changes = Mock(ask=AsyncMock(return_value=reading))
-    monkeypatch.setattr("keyquorum.admin.operators.outcomes.Changes", lambda *_: changes)
+    monkeypatch.setattr("keyquorum.admin.operators.outcomes.ClusterChanges", lambda *_: changes)
     with pytest.raises(KeyquorumError, match=NOT_KNOWN):
-        asyncio.run(NewEpoch(Mock(), Mock(roster=five.roster))._require_decided(made))
+        asyncio.run(NewEpoch(Mock(), Mock(roster=five.roster))._require_committed(made))
 
 
 @pytest.mark.sampled(1)

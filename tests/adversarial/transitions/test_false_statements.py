@@ -8,9 +8,9 @@ import pytest
 
 from keyquorum.admin.inbox.completion import _asked_admins
 from keyquorum.cluster.changes import Reading
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import UnavailableError
 from tests.support.bed.cluster import ABOUT, connect, printed, running_cluster, scene
@@ -31,7 +31,7 @@ async def test_a_liar_cannot_stop_clients_while_a_document_waits_for_an_admin(sc
         each.changes.held_back.append(lambda: [POLICY])
 
     def name_false_roster(signed):
-        signed.statement = replace(Statement.peek(signed.statement), roster=POLICY).sign(liar.identity)
+        signed.statement = replace(LedgerStatement.peek(signed.statement), roster=POLICY).sign(liar.identity)
 
     scene.wire.rewrite("LedgerCopies/State", name_false_roster, at=liar.config.id)
     async with connect(scene) as client:
@@ -72,7 +72,7 @@ def test_a_liar_cannot_remove_the_warning_of_a_later_change(coordinator, caplog,
     liar, behind = coordinator.names
     question = Question("0" * 32, (topic.tag,), (digest,))
     statements = stated(coordinator.committee, question, {liar: {"decided_at": 0, **lie}, behind: {}})
-    with Report(Needs.DECISION, "") as report:
+    with CommandReport(RequiredOutcome.DECISION, "") as report:
         asyncio.run(report.unchanged(Mock(ask=AsyncMock(return_value=Reading(statements, {}))), topic, digest, "it"))
     assert "This does not cover a change that was committed after" in caplog.text
 

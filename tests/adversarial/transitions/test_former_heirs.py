@@ -12,7 +12,7 @@ import pytest
 from keyquorum.admin.transfers import _warn_of_lost_name
 from keyquorum.cluster.heirs import require_own
 from keyquorum.data.listing import revocation_report
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum.jobs.services.listing import ServiceListing
 from keyquorum_core.changes.owners import (
@@ -24,7 +24,7 @@ from keyquorum_core.changes.owners import (
     Withdrawal,
 )
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -32,7 +32,7 @@ from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_gpu_worker.coordinator.standing import require_standing
 from keyquorum_runtime.rpc.changes import read_question
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 from tests.support.bed.clock import START
 from tests.support.rights.sessions import session_of
 from tests.support.rights.transfers import (
@@ -86,7 +86,7 @@ async def agent_asks(scene, keys):
     async def unary(_, request):
         statements = signed_statements(committee, read_question(request.question), committee.ids[1:])
         contents = {name_of(each).digest: each for each in committee.ledger.contents.values()}
-        return as_claimed(SimpleNamespace(statements=statements, problems={}, contents=contents))
+        return as_unverified(SimpleNamespace(statements=statements, problems={}, contents=contents))
 
     link = SimpleNamespace(unary=unary, changes=SimpleNamespace(State=None))
     service = SimpleNamespace(name="model", listed=True)
@@ -95,7 +95,7 @@ async def agent_asks(scene, keys):
 
 
 async def oldest_epoch(session, keys):
-    epochs = Epochs(session, CIPHER, keys.identity.public)
+    epochs = SecretEpochs(session, CIPHER, keys.identity.public)
     return max(await epochs._oldest(await epochs._holders()))
 
 
@@ -245,7 +245,7 @@ def test_operators_are_warned_before_they_take_a_name_from_its_heir(scene, caplo
 
     def warns(heir):
         caplog.clear()
-        order = Transfer("hospital", other, heir.name, heir.identity.public.fingerprint, by_operators=True)
+        order = OwnerTransfer("hospital", other, heir.name, heir.identity.public.fingerprint, by_operators=True)
         asyncio.run(_warn_of_lost_name(session_of(scene, carol, scene.header).changes("owner"), order))
         return "takes the name hospital from its new owner bob" in caplog.text
 

@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError
 from tests.support.bed.cluster import (
     ABOUT,
@@ -60,7 +60,7 @@ async def test_a_key_that_only_a_liar_still_holds(scene, monkeypatch, lie):
 
 
 async def test_a_key_that_was_ended_on_purpose_is_not_awaited(scene):
-    await scene.run(await scene.plan(Kind.ROTATE, "key-1"))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE, "key-1"))
     assert await awaited(scene) == ""
-    await approved(scene, scene.run(await scene.plan(Kind.DESTROY, "key-1", 2)))
+    await approved(scene, scene.run(await scene.plan(CeremonyKind.DESTROY, "key-1", 2)))
     assert await awaited(scene) == ""

@@ -119,7 +119,7 @@ def revoke_list(coordinator, monkeypatch, capsys):
 
     def run(document=b""):
         connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=document)))
-        monkeypatch.setattr(revocations, "Changes", lambda *_: coordinator)
+        monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: coordinator)
         client = Mock(revocations=lambda: asyncio.run(revocations.fetch(connection, coordinator.committee)))
         monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
         revoke.show()

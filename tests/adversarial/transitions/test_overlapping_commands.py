@@ -9,8 +9,8 @@ import pytest
 
 from keyquorum.admin.collateral import delivery
 from keyquorum.console import key_orders
-from keyquorum.data.listing import Listing
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum_core.changes.owners import DataSetValue, Notice
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -42,14 +42,14 @@ async def test_no_release_ends_an_epoch_that_may_decrypt(scene, monkeypatch, del
         await cipher.encrypt(b"secret")
         if delayed == "secret release":
             await retire()
-            delay(monkeypatch, Epochs, "state", lambda: cipher.set_oldest(1))
+            delay(monkeypatch, SecretEpochs, "state", lambda: cipher.set_oldest(1))
             await cipher.release_epochs()
         elif delayed == "secret oldest":
             await retire()
-            delay(monkeypatch, Listing, "oldest", cipher.release_epochs)
+            delay(monkeypatch, DataSetChanges, "oldest", cipher.release_epochs)
             await cipher.set_oldest(1)
         else:
-            delay(monkeypatch, Listing, "oldest", retire_and_release)
+            delay(monkeypatch, DataSetChanges, "oldest", retire_and_release)
             await cipher.set_oldest(1)
         state = await cipher.state()
     assert state.oldest == 1
@@ -77,7 +77,7 @@ async def test_a_replaced_appointment_is_not_reported_as_delivered(scene):
 async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypatch):
     """Each push removes the name under the identity of the other one's data set."""
     model.stand_in(monkeypatch)
-    cluster, both_named, honest = model.Cluster(), asyncio.Barrier(2), Listing._remove_elsewhere
+    cluster, both_named, honest = model.Cluster(), asyncio.Barrier(2), DataSetChanges._remove_elsewhere
     cluster.transfer("giver", "bob", by_operators=False)
 
     async def delayed(*given):
@@ -100,7 +100,7 @@ async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypa
         }
 
     with monkeypatch.context() as delaying:
-        delaying.setattr(Listing, "_remove_elsewhere", delayed)
+        delaying.setattr(DataSetChanges, "_remove_elsewhere", delayed)
         reasons = await asyncio.gather(push("giver", "a" * 64), push("bob", "b" * 64))
     assert meanings() == {""}
     assert Reason.STATE in reasons

@@ -12,7 +12,7 @@ from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS
 from keyquorum_core.operators.roster import peek_roster, sign_roster
-from keyquorum_custodian.decide.documents import Source
+from keyquorum_custodian.decide.documents import DocumentSource
 from keyquorum_protos.v1.custodian_pb2 import GetCertificateResponse
 from tests.support.boards.founded import founded, key_of, scene
 from tests.support.boards.misleading_documents import successor
@@ -61,7 +61,7 @@ def test_a_padded_change_can_be_reviewed(cluster):
 def test_the_successor_of_a_padded_change_can_be_reviewed(cluster, after_restore):
     first = cluster.policy("medical")
     if after_restore:
-        cluster.node.bulletins.accept(padded(first), Source.LEDGER)
+        cluster.node.bulletins.accept(padded(first), DocumentSource.LEDGER)
     cluster.enter(padded(first))
     cluster.review.choose("review")
     cluster.enter(cluster.policy(after=first))

@@ -3,7 +3,7 @@
 import pytest
 from sqlalchemy import func, select
 
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_core.errors import RefusedError
 from tests.support.logs.large_contents import enter, leaves_of
@@ -29,7 +29,7 @@ async def test_what_a_quorum_reports_has_no_quota(scene, flood):
 @pytest.mark.sampled(1)
 @each_flood
 async def test_one_custodians_report_waits_for_its_quota_and_loses_nothing(scene, flood):
-    scene.contents = Contents(scene.database, scene.fanout, clock := Clock())
+    scene.contents = ChangeContents(scene.database, scene.fanout, clock := Clock())
     for _attempt in range(3):
         with pytest.raises(RefusedError, match="ch-1 has offered or reported too many changes"):
             await enter(scene, flood, [], [])
@@ -43,6 +43,6 @@ async def test_one_custodians_report_waits_for_its_quota_and_loses_nothing(scene
 async def test_a_restart_gives_a_new_quota(scene):
     with pytest.raises(RefusedError):
         await enter(scene, LARGE, [], [])
-    scene.contents = Contents(scene.database, scene.fanout, scene.clock)
+    scene.contents = ChangeContents(scene.database, scene.fanout, scene.clock)
     await enter(scene, LARGE, [], [])
     assert scene.leaves == leaves_of(LARGE)

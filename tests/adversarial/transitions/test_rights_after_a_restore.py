@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.changes.owners import Withdrawal
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
@@ -54,7 +54,7 @@ def test_a_transfer_stays_in_force(scene, saved, by_operators):
 def test_a_cancelled_transfer_does_not_come_back(scene, saved):
     scene.announce()
     go_back = saved(scene)
-    cancel = Transfer("hospital", scene.hospital.identity.public).change(scene.committee.roster, START)
+    cancel = OwnerTransfer("hospital", scene.hospital.identity.public).change(scene.committee.roster, START)
     enter(scene.committee, sign_bulletin(cancel, [scene.hospital.identity]))
     go_back()
     scene.passes(PERIOD)

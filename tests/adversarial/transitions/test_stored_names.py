@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data import store
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import rewrap_header
 from keyquorum_core.changes.owners import DataSetValue
@@ -39,7 +39,7 @@ async def test_a_data_set_that_has_its_name_keeps_its_epoch(owners, monkeypatch,
             delay(monkeypatch, store, "track", lambda: client.data_push(path))
             await client.data_remove("scans")
         else:
-            delay(monkeypatch, Listing, "name", lambda: client.data_remove("scans"))
+            delay(monkeypatch, DataSetChanges, "name", lambda: client.data_remove("scans"))
             await client.data_push(path)
         await store.require_meant(client._session, read_sealed(path))
         assert await kept_epochs(owners) == [[1]] * 3
@@ -74,7 +74,7 @@ async def test_a_push_that_ends_with_a_newer_header_keeps_both_epochs(owners, mo
         await client.key_rotate("key-1")
         ends_push_with(owners.scene, await rewrap_header(client._session, read_sealed(path), None, silent))
         if meanwhile == "data remove":
-            delay(monkeypatch, Listing, "name", lambda: client.data_remove("scans"))
+            delay(monkeypatch, DataSetChanges, "name", lambda: client.data_remove("scans"))
         assert (await client.data_push(path)).epoch == 2
         assert await kept_epochs(owners) == [[1, 2]] * 3
         await client.data_deregister("key-1", 1, re.findall(r"--key key-1 --epoch 1 --digest (\w+)", caplog.text))
@@ -122,7 +122,7 @@ async def test_a_withheld_push_of_inherited_data_is_void_after_the_next_push(own
     old, new = header(dora, "a" * 64), header(owners.alice, "b" * 64)
     monkeypatch.setenv("KEYQUORUM_FOR", "dora")
     async with connect(owners.scene) as client:
-        listing = await Listing.of(client._session)
+        listing = await DataSetChanges.of(client._session)
         with owners.scene.wire.rewrite_requests("Changes/Enter", withhold):
             await fails(Reason.STATE, listing.name(old))
         await listing.name(new)
@@ -152,7 +152,7 @@ async def test_an_heir_removes_a_name_that_is_also_used_for_another_owner(owners
     monkeypatch.setenv("KEYQUORUM_FOR", "dora")
     about = SimpleNamespace(owner="dora", name="scans", owner_identity=dora.identity.public)
     async with connect(owners.scene) as client:
-        listing = await Listing.of(client._session)
+        listing = await DataSetChanges.of(client._session)
         await listing.remove(SimpleNamespace(description=about, digest="a" * 64), by_name=True)
         stated = (await client._session.changes("owner").read([inherited.topic, other.topic])).statements
         assert [stated.newest(each.topic).means for each in (inherited, other)] == ["", "b" * 64]
@@ -168,4 +168,4 @@ async def test_an_heir_uses_a_name_that_it_has_removed_for_another_owner_and_rea
     async with connect(owners.scene) as client:
         await client.data_push(await sealed(owners, client))
         for each in strangers:
-            await fails(Reason.DIGEST, (await Listing.of(client._session))._newest(each))
+            await fails(Reason.DIGEST, (await DataSetChanges.of(client._session))._newest(each))

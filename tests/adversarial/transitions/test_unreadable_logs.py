@@ -35,7 +35,7 @@ def test_no_leaf_is_decided_that_auditors_cannot_get(committee):
     assert not vouch(committee)
     log.append(bytes(MAX_ENTRY + 1))
     vouch(committee)
-    assert {node.changes.decided_size for node in committee.nodes.values()} == {log.size - 1}
+    assert {node.changes.committed_size for node in committee.nodes.values()} == {log.size - 1}
     assert not serving(committee)
     continue_honestly(committee)
 

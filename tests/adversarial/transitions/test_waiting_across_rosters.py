@@ -19,7 +19,7 @@ from keyquorum_core.times import moment
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.outlook.ends import ends, obstacle
 from keyquorum_custodian.outlook.judge import Judge
-from keyquorum_custodian.server.calls.collateral import CollateralService
+from keyquorum_custodian.server.calls.collateral import CollateralStoreService
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.trust.roster_files import install, read_next
 from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
@@ -164,7 +164,7 @@ def test_an_operator_who_has_lost_the_power_appoints_no_collateral_signer(commit
             decide(committee, waiting.pop())
         return function(*arguments)
 
-    service = CollateralService(
+    service = CollateralStoreService(
         node.collateral, node.issuer_keys, node.sources, work, CollectorRegistry(), lambda: None
     )
 
@@ -203,9 +203,9 @@ def test_a_removed_witness_keeps_no_custodian_going(five):
     assert not serving(five)
     five.ledger.fill(1)
     vouch(five, five.ids[:3], keys=["w1"])
-    assert five.nodes["ch-1"].changes.decided_size < five.ledger.size
+    assert five.nodes["ch-1"].changes.committed_size < five.ledger.size
     vouch(five)
-    assert five.nodes["ch-1"].changes.decided_size == five.ledger.size
+    assert five.nodes["ch-1"].changes.committed_size == five.ledger.size
 
 
 def with_last_custodian(committee, **changes):

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.admin.collateral.issuer_keys import merged
-from keyquorum.admin.collateral.key_sets import Access, fetch_keys, read_keys
+from keyquorum.admin.collateral.key_sets import IssuerAccess, fetch_keys, read_keys
 from keyquorum.admin.inbox.planning import _issuer, _require_fetchers_known
 from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
 from keyquorum_core.crypto.signing import Identity
@@ -16,7 +16,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import MAX_LIFETIME
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.workloads import KEY_SET_SECONDS, FetchedKey, IssuerKeys, Issuers
-from keyquorum_custodian.trust.issuer_keys import KeptIssuerKeys
+from keyquorum_custodian.trust.issuer_keys import RetainedIssuerKeys
 from scripts.vectors.owners import make_delegation_vectors as samples
 from scripts.vectors.vector_files import b64
 from tests.support.ceremonies import refused
@@ -66,7 +66,7 @@ def test_a_retired_key_serves_only_its_jobs_and_does_not_come_back(own):
     own.serves(own.asks(own.workload()))
     own.refuses(own.asks(old), "TOKEN", "delegate")
     own.serves(own.runs(old, issued_at=NOW, not_before=NOW))
-    restarted = KeptIssuerKeys(kept._folder, own.node.sources, own.committee.clock)
+    restarted = RetainedIssuerKeys(kept._folder, own.node.sources, own.committee.clock)
     for each in (kept, restarted):
         refused(Reason.ROLLBACK, lambda each=each: each.take(earlier))
 
@@ -83,7 +83,7 @@ def test_a_forgotten_key_does_not_come_back_as_a_retired_one(own):
     kept.take(signed(own, current, issued_at=NOW + 5))
     kept.take(signed(own, current, FetchedKey(stolen, NOW + 6), issued_at=NOW + 6))
     own.refuses(own.runs(thief, issued_at=NOW, not_before=NOW), "TOKEN", "delegate")
-    restarted = KeptIssuerKeys(kept._folder, own.node.sources, own.committee.clock)
+    restarted = RetainedIssuerKeys(kept._folder, own.node.sources, own.committee.clock)
     assert restarted.key_ids("github", FETCHER.public.fingerprint) == (current.id,)
     restarted.take(signed(own, current, FetchedKey(stolen), issued_at=NOW + 7))
     assert FetchedKey(stolen).id in restarted.key_ids("github", FETCHER.public.fingerprint)
@@ -152,7 +152,7 @@ def test_the_fetcher_and_a_plan_skip_keys_of_unsupported_types(other, tmp_path):
 def test_a_token_that_cannot_be_sent_is_not_shown(tmp_path):
     (tmp_path / "token").write_text("first-secret\nsecond-secret\n")
     with published_keys() as issuer:
-        error = refused(Reason.MALFORMED, fetch_keys, issuer.url, None, Access(tmp_path / "token"))
+        error = refused(Reason.MALFORMED, fetch_keys, issuer.url, None, IssuerAccess(tmp_path / "token"))
     assert "-secret" not in str(error)
 
 

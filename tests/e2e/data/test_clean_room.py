@@ -27,7 +27,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.request import Mailbox
 from keyquorum_core.errors import UnavailableError
-from keyquorum_core.recovery.answer import Answer
+from keyquorum_core.recovery.answer import RecoveryAnswer
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_custodian.operator.backup_answers import draft_answer
 from keyquorum_custodian.operator.backup_files import backup_running
@@ -97,7 +97,7 @@ def test_only_an_approved_result_opens_without_a_cluster(room, tmp_path):
     answers = []
     for name, _ in layout.custodians:
         asyncio.run(backup_running(layout.custodian(name), [vault.public], tmp_path / name))
-        answers.append(Answer(draft_answer(tmp_path / name, vault, request).seal(heard), request))
+        answers.append(RecoveryAnswer(draft_answer(tmp_path / name, vault, request).seal(heard), request))
     opened, closed = folder.open(wanted, Keys(request, folder.one_time_key(request), answers))
     assert (damaged, opened.error) == ({}, None)
     assert (opened.out / "copy").read_bytes() == b"Patient of ward"

@@ -14,7 +14,7 @@ from keyquorum import aio
 from keyquorum.cli import run
 from keyquorum.cli.owners.data_store import rewrap_stored
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.store import Entry, Store
+from keyquorum.data.store import Store, StoredDataSet
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC
 from keyquorum_core.errors import KeyquorumError
 from tests.support.processes.data_store import sealed_file
@@ -65,7 +65,7 @@ def test_rewrapping_all_does_not_pass_off_a_removed_data_set_as_the_present_one(
     client.key_rotate("attic")
     with monkeypatch.context() as lying:
         lying.setattr(type(client), "data_sets", lambda _: (removed,))
-        for stored in (Store.get, AsyncMock(return_value=Entry(header, removed))):
+        for stored in (Store.get, AsyncMock(return_value=StoredDataSet(header, removed))):
             lying.setattr(Store, "get", stored)
             with pytest.raises(typer.Exit):
                 rewrap_stored(client, "attic", 0, None, as_json=True)

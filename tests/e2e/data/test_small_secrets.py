@@ -12,7 +12,7 @@ import pytest
 
 import keyquorum.aio
 from keyquorum.cli import run
-from keyquorum.data.small.source import Source
+from keyquorum.data.small.source import SlotKeySource
 from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
 from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.release.ciphertext import OVERHEAD, Header, epoch_of
@@ -49,13 +49,13 @@ def test_the_client_itself_turns_bytes_into_bytes(running, client):
 
 
 async def test_simultaneous_calls_of_the_client_fill_the_stock_once(running, monkeypatch):
-    asked, ask = [], Source._ask
+    asked, ask = [], SlotKeySource._ask
 
     async def counting(self, record, slots, **options):
         asked.append(len(slots))
         return await ask(self, record, slots, **options)
 
-    monkeypatch.setattr(Source, "_ask", counting)
+    monkeypatch.setattr(SlotKeySource, "_ask", counting)
     passphrase = running.layout.owner_passphrase.read_text()
     async with keyquorum.aio.connect(running.layout.profile, passphrase=passphrase) as client:
         await asyncio.gather(*(client.encrypt(running.key, b"x", name="together", **RESEARCH) for _ in range(3)))
@@ -63,7 +63,7 @@ async def test_simultaneous_calls_of_the_client_fill_the_stock_once(running, mon
 
 
 async def test_simultaneous_calls_share_a_request_with_their_own_slots_and_errors(running, monkeypatch):
-    asked, ask = [], Source._ask
+    asked, ask = [], SlotKeySource._ask
 
     async def counting(self, record, slots, **options):
         asked.append(len(slots))
@@ -73,7 +73,7 @@ async def test_simultaneous_calls_share_a_request_with_their_own_slots_and_error
     async with keyquorum.aio.connect(running.layout.profile, passphrase=passphrase) as client:
         cipher = client.cipher(running.key, name="shared", **RESEARCH)
         await cipher.prepare()
-        monkeypatch.setattr(Source, "_ask", counting)
+        monkeypatch.setattr(SlotKeySource, "_ask", counting)
         plaintexts = [bytes([each]) for each in range(8)]
         made = await asyncio.gather(*map(cipher.encrypt, plaintexts))
         assert len({Header.parse(each).slot for each in made}) == 8

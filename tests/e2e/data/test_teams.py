@@ -36,15 +36,15 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.attachments import NO_DIGEST
 from keyquorum_core.job.data_notice import slots_file
-from keyquorum_core.job.manifest import Opening, sign_manifest
+from keyquorum_core.job.manifest import KeyCommitment, sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience
 from keyquorum_protos.v1.coordinator_pb2 import CommitRequest, PlaceBlocksRequest, SubmitRequest
 from keyquorum_protos.v1.data_notices_pb2 import ListDependentsRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_protos.v1.workloads_pb2 import SvidRequest, SvidResponse
-from keyquorum_runtime.caller.transfer import Transfer
-from keyquorum_runtime.rpc.claimed import shown as as_claimed
+from keyquorum_runtime.caller.transfer import ArtifactTransfer
+from keyquorum_runtime.rpc.claimed import shown as as_unverified
 from tests.support import forked
 from tests.support.ceremonies import refused
 from tests.support.cluster import KEY, deciding, eventually, make_quick_to_open, operator_of
@@ -247,7 +247,9 @@ def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(t
     async def spoil(job_id, kind, size):
         connection = member._async._session.connection("owner")
         noise = SimpleNamespace(size=size, sha256=NO_DIGEST, piece=lambda at: bytes(min(1 << 20, size - at)))
-        transfer = Transfer(connection, job_id, kind, backoff=connection.backoff(), waits=print, stall_seconds=60)
+        transfer = ArtifactTransfer(
+            connection, job_id, kind, backoff=connection.backoff(), waits=print, stall_seconds=60
+        )
         with pytest.raises(grpc.aio.AioRpcError):  # a refusal during a write can lose its reason
             await transfer.send(noise, 0)
         with pytest.raises(keyquorum.KeyquorumError) as caught:
@@ -278,7 +280,7 @@ def answer(client, method, request):
 
     async def call():
         connection = client._async._session.connection("owner")
-        return as_claimed(await connection.unary(method(connection), request))
+        return as_unverified(await connection.unary(method(connection), request))
 
     return client._run(call())
 
@@ -289,7 +291,7 @@ def test_a_member_cannot_commit_the_job_of_another(team, job):
     real = alice.job(alice.submit(job, key=KEY, regions=[team.running.region]).id).manifest
     request = SubmitRequest(manifest=sign_manifest(replace(real, nonce="0" * 32), signer))
     waiting = answer(alice, lambda each: each.jobs.Submit, request).job_id
-    opening = Opening(waiting, "0" * 32, hashlib.sha256(b"bundle").hexdigest(), 6, True).sign(signer)
+    opening = KeyCommitment(waiting, "0" * 32, hashlib.sha256(b"bundle").hexdigest(), 6, True).sign(signer)
     with team.member() as member:
         for reason, members in (
             (Reason.MALFORMED, {}),

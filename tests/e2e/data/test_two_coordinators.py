@@ -11,8 +11,8 @@ import pytest
 import keyquorum
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log, verify_log
-from keyquorum_core.leaves.types import parse_leaf
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.leaves.types import parse_ledger_entry
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import eventually, lay_out
@@ -55,7 +55,7 @@ def test_two_coordinators_share_the_releases_and_one_goes_on_alone(tmp_path):
         size = verify_log(config, lambda done, total: None).checkpoint.size
         log = open_log(config, read_only=True)
         try:
-            leaves = [parse_leaf(each) for each in log.segment(0, size, size).leaves]
+            leaves = [parse_ledger_entry(each) for each in log.segment(0, size, size).leaves]
         finally:
             log.close()
-    assert len({each.job_id for each in leaves if isinstance(each, Leaf)}) == 2 * EACH + 1
+    assert len({each.job_id for each in leaves if isinstance(each, ReleaseEntry)}) == 2 * EACH + 1

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 import keyquorum
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.changes.approvals import decision
 from keyquorum_core.changes.cancellations import CANCELLED, ceremony_topic
 from keyquorum_core.changes.owners import cancelled_job, data_set_topic
@@ -38,9 +38,9 @@ def deceived(running):
 
 def in_ledger(client, topic):
     async def ask():
-        connection = Connection(client.profile, client.profile.principal("operator").tls)
+        connection = ClientConnection(client.profile, client.profile.principal("operator").tls)
         try:
-            return (await Changes(connection, client.profile).read([topic])).statements.newest(topic)
+            return (await ClusterChanges(connection, client.profile).read([topic])).statements.newest(topic)
         finally:
             await connection.close()
 

@@ -10,7 +10,7 @@ import pytest
 
 import keyquorum
 from keyquorum.cli import run
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -165,7 +165,7 @@ def test_a_repeated_refusal_still_warns_of_the_approval_that_counts(people, capl
     hospital.approve(older, refuse="done")
     caplog.clear()
     if is_hidden:
-        monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=[]))
+        monkeypatch.setattr(ClusterChanges, "approval_requests", AsyncMock(return_value=[]))
     hospital.approve(older, refuse="done at last")
     warned = caplog.text
     derive(alice)
@@ -181,7 +181,9 @@ def test_a_later_approval_voids_one_that_the_coordinator_has_withheld(people, mo
         for until in ("30d", "1h")
     )
     with monkeypatch.context() as lying:
-        lying.setattr(Changes, "enter", withheld := AsyncMock(side_effect=KeyquorumError(Reason.NO_QUORUM, "lost")))
+        lying.setattr(
+            ClusterChanges, "enter", withheld := AsyncMock(side_effect=KeyquorumError(Reason.NO_QUORUM, "lost"))
+        )
         with pytest.raises(KeyquorumError, match="lost"):
             hospital.approve(month)
     hospital.approve(hour)
@@ -197,7 +199,7 @@ def test_only_those_who_are_asked_can_approve(people, monkeypatch):
     alice, _, hospital, _ = people
     digest = alice.approval_ask("alice", "not for you", key=KEY, classification="research").digest
     shown = alice._run(alice._async._session.changes("owner").approval_requests())
-    monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=shown))
+    monkeypatch.setattr(ClusterChanges, "approval_requests", AsyncMock(return_value=shown))
     assert "not asked" in refused(hospital.approve, digest).message
     refused(derive, alice)
     assert hospital.approve(digest, refuse="not mine").state == "refused"

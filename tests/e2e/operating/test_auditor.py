@@ -17,7 +17,7 @@ import pytest
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import open_roster, parse_operators
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support import forked
 from tests.support.cluster import KEY, Running
 
@@ -87,7 +87,7 @@ def test_every_release_of_a_job_is_in_the_log_that_anybody_can_verify(
         assert proof.extra is not None
         proof.verify(leaf_hash(proof.extra), roster.log_key)
         if each["type"] == "release.intent":
-            released.append(Leaf.parse(proof.extra))
+            released.append(ReleaseEntry.parse(proof.extra))
     assert {(leaf.recipient, leaf.key_id, leaf.job_id) for leaf in released} == {
         ("owner", KEY, submitted.id), ("worker", KEY, submitted.id)
     }  # fmt: skip

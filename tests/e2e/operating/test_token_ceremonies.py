@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.rekey import reseal
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.store import open_keystore
 from tests.support.bed.committee import found_committee
 from tests.support.bed.founding import found_ledger
@@ -75,11 +75,11 @@ async def test_it_generates_rotates_is_repaired_and_destroys(tmp_path: Path, mon
     config = committee.directory(ME) / "custodian.toml"
     config.write_text(config.read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"'))
     store = open_keystore(load_config(config.parent), PASSPHRASE)
-    reseal(store, TokenWrapping(Token.open(MODULE, PIN, soft.label), Scheme.PKCS11_SEEDS))
+    reseal(store, TokenWrapping(Pkcs11Token.open(MODULE, PIN, soft.label), SealingScheme.PKCS11_SEEDS))
     store.close()
 
     def in_token() -> int:
-        token = Token.open(MODULE, PIN, soft.label)
+        token = Pkcs11Token.open(MODULE, PIN, soft.label)
         try:
             return len(token.seeds(f"keyquorum seed {ME}"))
         finally:
@@ -90,19 +90,19 @@ async def test_it_generates_rotates_is_repaired_and_destroys(tmp_path: Path, mon
     try:
         await found_ledger(scene.running)
         assert in_token() == 3
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         assert in_token() == 6
 
         await scene.down(ME)
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         assert [each.stale for each in await scene.epochs()] == [[ME], [], []]
         await scene.up(ME)
         await scene.running.server.fanout.probe_all()
-        await scene.run(await scene.plan(Kind.REPAIR, target=ME))
+        await scene.run(await scene.plan(CeremonyKind.REPAIR, target=ME))
         assert in_token() == 9
         assert [each.stale for each in await scene.epochs()] == [[], [], []]
 
-        plan = await scene.plan(Kind.DESTROY, epoch=1)
+        plan = await scene.plan(CeremonyKind.DESTROY, epoch=1)
         for name in committee.ids:
             if name != ME:
                 approve(committee, name, order(committee, plan))

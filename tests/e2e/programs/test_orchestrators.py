@@ -16,7 +16,7 @@ import pytest
 import keyquorum
 import keyquorum.aio
 from keyquorum import Reason, Stage
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs import apart, wait_reasons
 from keyquorum.jobs.idempotency import Idempotency
 from keyquorum_local.layout import program
@@ -147,7 +147,7 @@ def test_a_coordinator_cannot_pass_off_the_job_of_another_key(client, job, monke
     ("ignoring", "left"), [((pb.ListJobsRequest, pb.SubmitRequest), []), (pb.SubmitRequest, ["cancelled"])]
 )
 def test_an_older_coordinator_gets_no_job_that_could_run(client, job, monkeypatch, ignoring, left):
-    real, name = Connection.unary, f"older-{len(left)}"
+    real, name = ClientConnection.unary, f"older-{len(left)}"
 
     async def as_older(self, method, request, **more):
         if isinstance(request, ignoring):
@@ -156,7 +156,7 @@ def test_an_older_coordinator_gets_no_job_that_could_run(client, job, monkeypatc
                 request.ClearField(field)
         return await real(self, method, request, **more)
 
-    monkeypatch.setattr(Connection, "unary", as_older)
+    monkeypatch.setattr(ClientConnection, "unary", as_older)
     error = refused(Reason.UNSUPPORTED, client.submit, job, key=KEY, idempotency_key=name, name=name)
     assert ("idempotency keys" in error.message, error.retryable) == (True, False)
     assert states(client, name) == left

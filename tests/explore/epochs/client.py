@@ -19,9 +19,9 @@ from keyquorum.admin import key_methods
 from keyquorum.admin.operators import outcomes
 from keyquorum.cluster import held_epochs, keys, report
 from keyquorum_core.changes import agreement
-from keyquorum_core.changes.agreement import Outcome, Statements
+from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
 from keyquorum_core.changes.epochs import ERASED
-from keyquorum_core.changes.statement import Question, Statement, TopicState
+from keyquorum_core.changes.statement import LedgerStatement, Question, TopicState
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_custodian.offload import at_once
 from keyquorum_protos.v1 import changes_pb2, coordinator_pb2
@@ -51,7 +51,7 @@ class Conclusions(NamedTuple):
     """What it shows for one number."""
     key_lists: frozenset[tuple[Shown, ...]]
     epoch_lists: frozenset[tuple[Shown, ...]]
-    done: frozenset[tuple[Epoch, Outcome]]
+    done: frozenset[tuple[Epoch, ChangeOutcome]]
     """The epochs for which ``key create`` or ``key rotate`` succeeds, each with the outcome that it reports."""
 
 
@@ -101,7 +101,9 @@ class _Lie:
     time = decided_at = NOW
     max_decision_age = decided_time = 0
 
-    def __init__(self, cluster: Cluster, question: Question, honest: Sequence[Statement], shown: Epoch, one_of) -> None:
+    def __init__(
+        self, cluster: Cluster, question: Question, honest: Sequence[LedgerStatement], shown: Epoch, one_of
+    ) -> None:
         self.leaving = 0
         self.cluster_id, self.roster, self.ledger_roster = cluster.after.cluster_id, *[cluster.after.digest] * 2
         self.nonce, self.asked, self.topics = question.nonce, question.changes, _tags(question.topics)
@@ -189,7 +191,7 @@ class Client:
             setattr(self, name, cache(getattr(self, name)))
 
     def install(self, patch) -> None:
-        patch.setattr(agreement, "Statement", SimpleNamespace(verify=lambda statement, _: statement))
+        patch.setattr(agreement, "LedgerStatement", SimpleNamespace(verify=lambda statement, _: statement))
         patch.setattr(report, "_LOG", SimpleNamespace(warning=lambda *_: None))
         patch.setattr(keys, "_PAUSES", ())
         for module in (keys, outcomes):
@@ -289,9 +291,9 @@ class Client:
         found, is_newest = _REAL._as_stated(record, statements, self._profile)
         return self._shown_in(found), is_newest
 
-    async def _done(self, claim: Shown, passed: Sequence[Disk]) -> Outcome:
+    async def _done(self, claim: Shown, passed: Sequence[Disk]) -> ChangeOutcome:
         self._passed = claim.epoch, passed
-        await outcomes.NewEpoch(self._connection, self._profile)._require_decided(claim.epoch.certificate)
+        await outcomes.NewEpoch(self._connection, self._profile)._require_committed(claim.epoch.certificate)
         return self._last.confirmation(claim.epoch.digest).outcome
 
     def _record(self, shown: Shown) -> keys.KeyRecord:
@@ -321,7 +323,7 @@ class Client:
 
     # -- stand-ins -----------------------------------------------------------------------------------------------------
 
-    async def about_keys(self, topics, changes, names, **_) -> Statements:
+    async def about_keys(self, topics, changes, names, **_) -> LedgerStatements:
         question = self._asked(tuple(topics), tuple(changes), tuple(names))
         epoch, passed = self._passed
         honest = [self._custodians.state(each, question) for each in passed]
@@ -329,7 +331,7 @@ class Client:
         if self._lying:
             lie = _Lie(self._cluster, question, honest, epoch, self._choices.one_of)
             answers |= dict.fromkeys(self._cluster.corrupt, lie)
-        self._last = Statements(self._cluster.after, question, answers, {})
+        self._last = LedgerStatements(self._cluster.after, question, answers, {})
         return self._last
 
     async def ask(self, topics, changes) -> SimpleNamespace:
@@ -386,7 +388,7 @@ class Client:
             with_hidden_epochs=lambda key_id, listed: any_result("with_hidden_epochs", key_id, listed),
         )
 
-    def _readings(self, lists: tuple[bytes, ...]) -> list[held_epochs.HeldEpochs]:
+    def _readings(self, lists: tuple[bytes, ...]) -> list[held_epochs.EpochListings]:
         """Any of these lists, with a corrupt one that has any part of any of them."""
         found = []
         for passed in dict.fromkeys(_subsets(lists)):
@@ -396,7 +398,7 @@ class Client:
                 valid = {name: SimpleNamespace(epochs=each, description=_NOTHING) for name, each in digests.items()}
                 statements = SimpleNamespace(valid=valid, current=valid, problems={})
                 attachments = {digests[name]: each for name, each in told.items()}
-                held = held_epochs.HeldEpochs(self._cluster.quorum, statements, attachments, {})
+                held = held_epochs.EpochListings(self._cluster.quorum, statements, attachments, {})
                 held.epochs = cache(held.epochs)
                 found.append(held)
         return found

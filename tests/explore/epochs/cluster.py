@@ -16,7 +16,7 @@ from keyquorum_core.ceremony import certified
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate, commitment
 from keyquorum_core.ceremony.plan import NO_EPOCH, CeremonyPlan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes import rules
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, sign_many
@@ -74,7 +74,7 @@ class Cluster:
         self.by_envelope: dict[bytes, Epoch] = {}
         self.epoch, self.list_of = cache(self._epoch), cache(self._list_of)
 
-    def _epoch(self, number: int, parent: Epoch | None, kind: Kind, older: bool, serial: int) -> Epoch:
+    def _epoch(self, number: int, parent: Epoch | None, kind: CeremonyKind, older: bool, serial: int) -> Epoch:
         """``serial`` tells ceremonies with the same number apart. It is -1 for an invention."""
         plan = CeremonyPlan(
             ceremony_id=hashlib.sha256(
@@ -100,7 +100,7 @@ class Cluster:
 
     def invented(self, number: int) -> Epoch:
         """The stolen keys of former custodians can sign anything under the older roster."""
-        return self.epoch(number, None, Kind.GENERATE, True, -1)
+        return self.epoch(number, None, CeremonyKind.GENERATE, True, -1)
 
     def _list_of(self, name: str, entries: tuple[str, ...]) -> bytes:
         body = write_members(epoch_lists.OldEpochs(name, self.after.digest, entries))

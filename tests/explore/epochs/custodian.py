@@ -17,30 +17,30 @@ from types import SimpleNamespace
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from keyquorum_core.ceremony.states import Kind, State, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.changes.epochs import erasure_of
-from keyquorum_core.changes.rules import leaf_of
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.rules import ledger_entry_of
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.ceremonies import following
-from keyquorum_custodian.ceremonies.destroy import Destroying
-from keyquorum_custodian.ceremonies.following import Following
-from keyquorum_custodian.ceremonies.make import Making
-from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
+from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.make import MakeParticipant
+from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.decide.ceremonies.destroying import check_destroying
 from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
-from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRow
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRecordRow
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
-from keyquorum_custodian.keys.verified import Facts
+from keyquorum_custodian.keys.epochs import EpochsInUse, HeldEpoch
+from keyquorum_custodian.keys.verified import EpochCertificateFacts
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes as ledger
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.offload import at_once
@@ -52,7 +52,7 @@ Log = tuple[tuple[bytes, ...], ...]
 _LEAVES = 8
 """Entry *n* begins at leaf 8 *n*."""
 _OPEN = 128
-_leaf_of = cache(leaf_of)
+_leaf_of = cache(ledger_entry_of)
 
 
 @dataclass(frozen=True, eq=False)
@@ -129,8 +129,8 @@ class Custodians:
                 for position in range(len(disk.log), len(log)):
                     for offset, content in enumerate(log[position]):
                         node.changes.apply(position * _LEAVES + offset, _leaf_of(content, NOW), content)
-            node.changes.decided_size = decided * _LEAVES
-            Following(node.seat, lambda *_: None, lambda: True)()
+            node.changes.committed_size = decided * _LEAVES
+            LedgerEffects(node.seat, lambda *_: None, lambda: True)()
 
         return self._after(replace(disk, log=log, decided=decided), step, may_refuse=False)
 
@@ -141,23 +141,26 @@ class Custodians:
             store, plan = node.keystore, epoch.plan
             at_once(check_making(node.seat, plan, ("operator",)))
             with store.transaction():
-                store.insert_ceremony(_row(plan, State.CONFIRMED), NOW)
+                store.insert_ceremony(_row(plan, CeremonyState.CONFIRMED), NOW)
                 store.insert_seeds(plan.ceremony_id, KEY, epoch.number, self._seeds)
                 store.sign_epoch(KEY, epoch.number, plan.ceremony_id)
-                store.save_answer(plan.ceremony_id, Step.CONFIRM, b"", epoch.envelope)
+                store.save_answer(plan.ceremony_id, CeremonyStep.CONFIRM, b"", epoch.envelope)
 
         return self._after(replace(disk, signed=disk.signed | {epoch}), step)
 
     def activate(self, disk: Disk, epoch: Epoch) -> Disk | None:
         return self._after(
-            disk, lambda node: at_once(Making(node.seat).activate(epoch.plan.ceremony_id, epoch.envelope))
+            disk, lambda node: at_once(MakeParticipant(node.seat).activate(epoch.plan.ceremony_id, epoch.envelope))
         )
 
     def repair(self, disk: Disk, epoch: Epoch) -> Disk | None:
         def step(node) -> None:
-            plan, rebuilding = self._plan(node, epoch, Kind.REPAIR, target=self._me), Rebuilding(node.seat)
+            plan, rebuilding = (
+                self._plan(node, epoch, CeremonyKind.REPAIR, target=self._me),
+                RebuildParticipant(node.seat),
+            )
             at_once(check_rebuilding(node.seat, plan, epoch.envelope))
-            row = _row(plan, State.PROPOSED)
+            row = _row(plan, CeremonyState.PROPOSED)
             at_once(rebuilding._enter(row, epoch.certificate, epoch.envelope, self._seeds, (), b"", b""))
 
         return self._after(disk, step)
@@ -165,7 +168,7 @@ class Custodians:
     def consent(self, disk: Disk, epoch: Epoch) -> bytes | None:
         """The erasure that operators have ordered, as all custodians sign it. Empty before the upgrade."""
         node = self._reader(disk)
-        plan = self._plan(node, epoch, Kind.DESTROY)
+        plan = self._plan(node, epoch, CeremonyKind.DESTROY)
         try:
             check_destroying(node.seat, plan)
         except KeyquorumError:
@@ -174,7 +177,9 @@ class Custodians:
 
     def erase(self, disk: Disk, epoch: Epoch) -> Disk:
         """Before the upgrade, when it is given all consents."""
-        return self._after(disk, lambda node: Destroying(node.seat)._erase(KEY, epoch.number, None), may_refuse=False)
+        return self._after(
+            disk, lambda node: DestroyParticipant(node.seat)._erase(KEY, epoch.number, None), may_refuse=False
+        )
 
     def withhold(self, disk: Disk) -> Disk:
         return self._after(replace(disk, withholds=True), lambda _: None)
@@ -190,12 +195,12 @@ class Custodians:
         """The list of epochs that a status has."""
         return description._epoch_list(self._reader(disk)).SerializeToString()
 
-    def state(self, disk: Disk, question: Question) -> Statement:
+    def state(self, disk: Disk, question: Question) -> LedgerStatement:
         return statements.state(self._reader(disk), question)
 
     # -- from a disk to a running custodian, and back ------------------------------------------------------------------
 
-    def _plan(self, node, epoch: Epoch, kind: Kind, target: str = ""):
+    def _plan(self, node, epoch: Epoch, kind: CeremonyKind, target: str = ""):
         more = {"roster_digest": node.roster_digest, "certificate": epoch.digest, "ceremony_id": epoch.digest[:32]}
         return replace(epoch.plan, kind=kind, target=target, **more)
 
@@ -234,12 +239,12 @@ class Custodians:
             Keystore(Path(), self._me, database, AESGCM(SEED)),
             cluster.after if disk.log else cluster.before,
         )
-        changes, epochs = Changes(store, "log", roster.cluster_id), Epochs(store)
-        changes.decided_size = disk.decided * _LEAVES
+        changes, epochs = LedgerChanges(store, "log", roster.cluster_id), EpochsInUse(store)
+        changes.committed_size = disk.decided * _LEAVES
         for row in store.epochs():
             epoch = self._epoch_of(row)
             if row.state != DESTROYED and not (disk.withholds and epoch.older):
-                epochs.add(HeldEpoch(Facts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
+                epochs.add(HeldEpoch(EpochCertificateFacts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
         restore_state = SimpleNamespace(restored=False, mark=None, withheld={}, require_proved=_passes)
         identity, clock = cluster.identities[self._me], lambda: NOW
         seat = protocol_of(roster).seat(
@@ -273,7 +278,7 @@ class Custodians:
             reader=SimpleNamespace(
                 read=len(disk.log) * _LEAVES,
                 require_complete=_passes,
-                require_deciding=protocol_of(roster).reader.require_deciding,
+                require_committing_ledger=protocol_of(roster).reader.require_committing_ledger,
             ),
             waiting=SimpleNamespace(ends=lambda _: {}),
         )
@@ -286,8 +291,8 @@ class Custodians:
             patch.setattr(module, "logger", lambda: SimpleNamespace(info=_passes, warning=_passes))
 
 
-def _row(plan, state: State) -> CeremonyRow:
-    return CeremonyRow(plan.ceremony_id, plan.kind, KEY, plan.epoch, state, None, plan.to_payload(), ())
+def _row(plan, state: CeremonyState) -> CeremonyRecordRow:
+    return CeremonyRecordRow(plan.ceremony_id, plan.kind, KEY, plan.epoch, state, None, plan.to_payload(), ())
 
 
 def _passes(*_, **__) -> None:

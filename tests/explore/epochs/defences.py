@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from keyquorum.admin.operators.outcomes import NewEpoch
 from keyquorum.cluster import held_epochs, keys
-from keyquorum.cluster.held_epochs import HeldEpochs
+from keyquorum.cluster.held_epochs import EpochListings
 from keyquorum_core.changes import agreement, epochs
 from keyquorum_core.legacy import epoch_lists
-from keyquorum_custodian.ceremonies.following import Following
-from keyquorum_custodian.ceremonies.make import Making
+from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.make import MakeParticipant
 from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
@@ -30,7 +30,7 @@ _VERDICTS = (
     keys.may_be_older,
     keys.imported_newest,
     keys.is_imported_as_newest,
-    NewEpoch._require_decided,
+    NewEpoch._require_committed,
     agreement._why_not,
 )
 
@@ -101,12 +101,14 @@ DEFENCES = {
         held_epochs.KeyLists.complete_epochs, "len(numbers) == max(numbers)", "True", _ROTATED
     ),
     "a quorum lacks a missing epoch": Defence(
-        HeldEpochs.with_hidden_epochs, "if not self.", "if 0 and self.", _ROTATED
+        EpochListings.with_hidden_epochs, "if not self.", "if 0 and self.", _ROTATED
     ),
-    "a quorum lacks a missing key": Defence(HeldEpochs.with_hidden, "if not self.", "if 0 and self.", _NEW),
-    "an epoch hides no later one": Defence(HeldEpochs.with_hidden, "key_id: each.epoch for", "key_id: 9 for", _ROTATED),
+    "a quorum lacks a missing key": Defence(EpochListings.with_hidden, "if not self.", "if 0 and self.", _NEW),
+    "an epoch hides no later one": Defence(
+        EpochListings.with_hidden, "key_id: each.epoch for", "key_id: 9 for", _ROTATED
+    ),
     "nor in the list of epochs": Defence(held_epochs._has_active, 'each.state == "active"', "True", _OLD_ROTATED),
-    "done means decided": Defence(NewEpoch._require_decided, "Needs.DECISION", "Needs.LEDGER", _NEW),
+    "done means decided": Defence(NewEpoch._require_committed, "Needs.DECISION", "Needs.LEDGER", _NEW),
     "in force means everywhere": Defence(
         agreement._why_not, "not restricts and digest not in", "0 and digest in", _NEW
     ),
@@ -152,8 +154,8 @@ DEFENCES = {
     "a lost epoch can be replaced": Defence(
         make_checks._replaces_imported, "return ", "return False and ", f"{_OLD_ROTATED} reset"
     ),
-    "an epoch waits for the decision": Defence(Making.activate, "seat.require_decided(found)", "pass", _NEW),
-    "a certificate retires earlier epochs": Defence(Following._retire, "if any(", "if False and any(", _ROTATED),
+    "an epoch waits for the decision": Defence(MakeParticipant.activate, "seat.require_committed(found)", "pass", _NEW),
+    "a certificate retires earlier epochs": Defence(LedgerEffects._retire, "if any(", "if False and any(", _ROTATED),
     "no older epoch among the ledger's": Defence(
         OlderEpochs.stated, "not epoch or self._is_entered(key_id, int(epoch))", "not epoch", _NEW
     ),

@@ -12,7 +12,7 @@ from itertools import combinations, product
 from typing import NamedTuple
 
 from keyquorum_core.ceremony.checks import check_present, check_signers
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.legacy import epoch_lists
@@ -114,13 +114,13 @@ class Moves:
                     active = (self._custodians.activate(each, after.made[-1]) or each for each in after.disks)
                     yield label, self.backed_up(after.with_disks(dict(enumerate(active))))
             case "create-some":
-                yield from self._ceremonies(world, [None], Kind.GENERATE, check_present)
+                yield from self._ceremonies(world, [None], CeremonyKind.GENERATE, check_present)
             case "rotate":
-                yield from self._ceremonies(world, world.made, Kind.ROTATE, check_present)
+                yield from self._ceremonies(world, world.made, CeremonyKind.ROTATE, check_present)
             case "rotate-0.1" if not world.log:
-                yield from self._ceremonies(world, world.made, Kind.ROTATE, check_signers)
+                yield from self._ceremonies(world, world.made, CeremonyKind.ROTATE, check_signers)
             case "fresh":
-                yield from self._ceremonies(world, [None, *world.made], Kind.GENERATE, check_present)
+                yield from self._ceremonies(world, [None, *world.made], CeremonyKind.GENERATE, check_present)
             case "destroy":
                 yield from self._erasures(world)
             case "repair":
@@ -144,7 +144,7 @@ class Moves:
         has_giver = any(each.has_seeds(epoch) and not (each.withholds and epoch.older) for each in world.disks)
         return self._custodians.repair(disk, epoch) if has_giver else None
 
-    def _ceremonies(self, world: World, parents, kind: Kind, enough) -> Iterator[Move]:
+    def _ceremonies(self, world: World, parents, kind: CeremonyKind, enough) -> Iterator[Move]:
         """An operator signs a plan for whatever the coordinator calls the newest epoch."""
         for parent, older in product(parents, {not each.log for each in world.disks}):
             for number in {parent.number + 1 if parent else 1, world.highest + 1}:

@@ -10,8 +10,8 @@ from itertools import pairwise
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.legacy.epoch_lists import IMPORTED, old_epoch, old_key
@@ -124,10 +124,12 @@ class Search:
     def _with_reports(self, world: World, found: Conclusions) -> World:
         for epoch, outcome in sorted(found.done, key=lambda each: each[0].number):
             knowing = [epoch in self._entered(each.log[: each.decided]) for each in world.disks]
-            _require((all if outcome is Outcome.IN_FORCE else any)(knowing), f"a command reports {epoch} as {outcome}")
+            _require(
+                (all if outcome is ChangeOutcome.IN_FORCE else any)(knowing), f"a command reports {epoch} as {outcome}"
+            )
             if world.decided is None or epoch.follows(world.decided):
                 world = world._replace(decided=epoch)
-            if outcome is Outcome.IN_FORCE and (world.in_force is None or epoch.follows(world.in_force)):
+            if outcome is ChangeOutcome.IN_FORCE and (world.in_force is None or epoch.follows(world.in_force)):
                 world = world._replace(in_force=epoch)
         return world
 
@@ -227,7 +229,7 @@ class Search:
             after = world.with_disks({i: self._moves.repaired(world, d, epoch) or d for i, d in enumerate(world.disks)})
             if self._serves(after, epoch):
                 return True
-            fresh = self.cluster.epoch(world.highest + 1, epoch, Kind.GENERATE, False, 0)
+            fresh = self.cluster.epoch(world.highest + 1, epoch, CeremonyKind.GENERATE, False, 0)
             signed = self._moves.signed(after, fresh, everyone)
             entered = signed and self._moves.entered(signed, fresh)
             if entered and self._serves(self._caught_up(entered), fresh):

@@ -12,8 +12,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from keyquorum_core.changes import owner_value, owners
-from keyquorum_core.changes.rules import leaf_of
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.rules import ledger_entry_of
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.decide.records import DESTROYED
@@ -22,11 +22,11 @@ from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.release.revocations import Withdrawn
+from keyquorum_custodian.ledger.changes import LedgerChanges
+from keyquorum_custodian.release.revocations import CustodianRevocations
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.transitions import kept
-from keyquorum_custodian.transitions.kept import Kept
+from keyquorum_custodian.transitions.kept import RetainedChanges
 from keyquorum_custodian.trust import bulletins, ledger_documents
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.vector_files import NOW
@@ -35,7 +35,7 @@ from tests.explore.epochs.cluster import sign_cheaply
 NOWHERE = Path(__file__).with_name("none")
 _CONFIG = SimpleNamespace(id="ch-1", policy_signers=None, operators=None)
 _QUIET = SimpleNamespace(decided_at=NOW, require_quiet=lambda: None, require_proved=lambda: None)
-_leaf_of = cache(leaf_of)
+_leaf_of = cache(ledger_entry_of)
 
 
 def stand_in(patch) -> None:
@@ -93,11 +93,11 @@ class Custodian:
 
     def start(self) -> None:
         """Forget all that is not on the disk."""
-        logs = [Changes(self.disk, str(number), FIRST.cluster_id) for number in range(len(self.sizes))]
+        logs = [LedgerChanges(self.disk, str(number), FIRST.cluster_id) for number in range(len(self.sizes))]
         for log, (_, decided) in zip(logs, self.sizes, strict=True):
-            log.decided_size = decided
+            log.committed_size = decided
         self.changes = logs.pop()
-        self.kept = Kept(self.disk, self.changes, logs[-1] if logs else None)
+        self.kept = RetainedChanges(self.disk, self.changes, logs[-1] if logs else None)
         trust = {"cluster": "demo", "operators": FIRST.operator_identities(), "threshold": 1}
         self.bulletins = bulletins.Bulletins(
             NOWHERE,
@@ -109,7 +109,7 @@ class Custodian:
         )
         self.documents = ledger_documents.LedgerDocuments(_CONFIG, self.changes, self.bulletins, ())
         self.sources = Sources(self.changes, self.bulletins, FIRST)
-        self.withdrawn = Withdrawn(
+        self.withdrawn = CustodianRevocations(
             self.sources, self.bulletins, SimpleNamespace(end=lambda *_: None), self.disk, lambda: None
         )
 
@@ -120,7 +120,7 @@ class Custodian:
         self._tell()
 
     def decide(self, size: int) -> None:
-        self.changes.decided_size = self.sizes[-1][1] = size
+        self.changes.committed_size = self.sizes[-1][1] = size
         self._tell()
 
     def follow(self, contents: list[bytes], now: int) -> None:
@@ -134,13 +134,13 @@ class Custodian:
         for listener in self.changes.listeners:
             listener()
 
-    def states(self, tag: str, digest: str) -> Statement:
+    def states(self, tag: str, digest: str) -> LedgerStatement:
         node = SimpleNamespace(
             changes=self.changes,
             witness=_QUIET,
             restore_state=_QUIET,
             reader=SimpleNamespace(
-                read=self.sizes[-1][0], require_complete=lambda: None, require_deciding=lambda: None
+                read=self.sizes[-1][0], require_complete=lambda: None, require_committing_ledger=lambda: None
             ),
             roster_digest=FIRST.digest,
             clock=lambda: NOW,

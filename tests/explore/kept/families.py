@@ -12,7 +12,7 @@ from keyquorum_core.ceremony.plan import NO_EPOCH, OrderedBy
 from keyquorum_core.changes import handover, owners, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, Asker
 from keyquorum_core.changes.cancellations import Cancellation, require_not_cancelled
-from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.decided import CommitDeclaration
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.epochs import ERASURE, Erasure, key_topic
 from keyquorum_core.changes.topics import Topic
@@ -26,11 +26,11 @@ from keyquorum_core.legacy import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import NOTHING
-from keyquorum_custodian.decide.ceremonies.seat import Seat
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.members import require_member
 from keyquorum_custodian.decide.release.approvals import Approvers
-from keyquorum_custodian.decide.release.delegates import Delegates
+from keyquorum_custodian.decide.release.delegates import DelegateChecks
 from keyquorum_custodian.decide.release.rights import Rights
 from keyquorum_custodian.decide.release.slots import check_slots
 from scripts.vectors import vector_files
@@ -222,7 +222,7 @@ def _teams() -> Family:
     def request(name):
         asked = SimpleNamespace(owner="alice", owner_identity=ALICE), Delegate(name=name, identity=BOB), NOTHING, NOW
         control = partial(SimpleNamespace, person=lambda _: BOB)
-        return lambda at: Delegates("ch-1", control(sources=at.sources), None, None).require(*asked)
+        return lambda at: DelegateChecks("ch-1", control(sources=at.sources), None, None).require(*asked)
 
     acts = {
         "add": Act(only(bob, carol)),
@@ -271,7 +271,7 @@ def _rotation(number: int) -> Sign:
 
 def _certificates() -> Family:
     def request(number):
-        return lambda at: Seat.span(at, "demo").last < number
+        return lambda at: CeremonyFacts.span(at, "demo").last < number
 
     acts = {
         "make epoch 3": Act(_rotation(3), "3"),
@@ -280,7 +280,7 @@ def _certificates() -> Family:
     }
 
     def go_on(at):
-        for ending in Seat.endings(at, ceremony(3)):
+        for ending in CeremonyFacts.endings(at, ceremony(3)):
             require_not_cancelled(ending)
         return request(3)(at)
 
@@ -294,15 +294,15 @@ def _erasures() -> Family:
         "notice": Act(owned(owners.Notice(**OF_ALICE, notice=notice))),
         "erase": Act(word(ERASURE, erasure, *EVERYONE), "repair"),
     }
-    return Family((), acts, {"repair": lambda at: Seat.require_not_erased(at, "demo", 1)}, "repair")
+    return Family((), acts, {"repair": lambda at: CeremonyFacts.require_not_erased(at, "demo", 1)}, "repair")
 
 
-def _control(at) -> Control:
-    return Control(SimpleNamespace(identity={"alice": ALICE, "bob": BOB}.get), at.sources)
+def _control(at) -> NameControl:
+    return NameControl(SimpleNamespace(identity={"alice": ALICE, "bob": BOB}.get), at.sources)
 
 
 def _transfers() -> Family:
-    transfer = transfers.Transfer("alice", ALICE, "bob", BOB.fingerprint)
+    transfer = transfers.OwnerTransfer("alice", ALICE, "bob", BOB.fingerprint)
     offer = signed(transfers.KIND, write_members(transfer), transfer.topic, "alice")
 
     def about(kind, value, signer):
@@ -316,7 +316,7 @@ def _transfers() -> Family:
     acts = {
         "accept": Act(about(transfers.ACCEPTANCE, partial(transfers.Acceptance, "bob", BOB), "bob")),
         "wait": Act(waited("is-1"), "alice"),
-        "cancel": Act(word(transfers.KIND, transfers.Transfer("alice", ALICE), "alice")),
+        "cancel": Act(word(transfers.KIND, transfers.OwnerTransfer("alice", ALICE), "alice")),
         "revoke the new owner": Act(_listing("revoked", BOB.fingerprint)),
     }
     requests = {
@@ -332,7 +332,7 @@ def _words() -> Family:
     own = identity("ch-1")
     acts = {
         "hand over": Act(lambda _, now: handover.sign_handover(own, BOB, FIRST, now)),
-        "confirm": Act(word("decided", Decided("66" * 32, own.public.fingerprint), "ch-1")),
+        "confirm": Act(word("decided", CommitDeclaration("66" * 32, own.public.fingerprint), "ch-1")),
         "list epochs": Act(word(epoch_lists.KIND, epoch_lists.OldEpochs("ch-1", FIRST.digest, ()), "ch-1")),
     }
     return Family((_data("d1", "01"),), acts, {"grant": _grant("01", "d1")})

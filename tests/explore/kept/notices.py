@@ -18,7 +18,7 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
-from keyquorum_custodian.ceremonies.following import Following
+from keyquorum_custodian.ceremonies.following import LedgerEffects
 from keyquorum_custodian.trust.data_notices import DataNotices, needing
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.cluster.make_epoch_vectors import EVERYONE, ceremony
@@ -49,7 +49,7 @@ class _Before(NamedTuple):
     digest: str
 
 
-class _Keeper(Custodian):
+class _KeyAgent(Custodian):
     """A custodian that also follows the changes about keys."""
 
     def start(self) -> None:
@@ -66,7 +66,7 @@ class _Keeper(Custodian):
         self.disk.ceremonies_of = self._erase
         seat = SimpleNamespace(changes=self.changes, sources=self.sources, keystore=self.disk, now=lambda: NOW)
         seat.needing = partial(needing, self.disk)
-        self.changes.listeners.append(Following(seat, notices.keep_entered, lambda: True))
+        self.changes.listeners.append(LedgerEffects(seat, notices.keep_entered, lambda: True))
 
     def _erase(self, *_) -> None:
         """The first thing that :meth:`Destroying.carry_out` asks for once it will erase."""
@@ -99,7 +99,7 @@ def search() -> int:
 
 
 def _walk(keeps: str, decided: bool, story) -> bool:
-    with closing((custodian := _Keeper()).disk):
+    with closing((custodian := _KeyAgent()).disk):
         custodian.read(roster())
         custodian.enter([DEREGISTER])
         custodian.enter([keeps], decided)

@@ -219,7 +219,7 @@ class _Walk:
 
     def verdicts(self) -> tuple[set[str], set[str]]:
         # Until the new log is decided, the twin has no documents at all.
-        decided = self.custodian.changes.decided_size or len(self.contents)
+        decided = self.custodian.changes.committed_size or len(self.contents)
         return self.search.refused(self.custodian), self.search.twin(self.contents, decided)
 
     def check(self) -> None:
@@ -239,7 +239,7 @@ class _Walk:
 
     def is_settled(self, request: str, lost: Entry, approved_at: int, for_good: bool) -> bool:
         """Whether the log has decided the lost change, or one that its signer made in the knowledge of the loss."""
-        size = self.custodian.changes.decided_size
+        size = self.custodian.changes.committed_size
         decided = [each for each in self.log if (index := self.index(each)) is not None and index < size]
         if lost in decided:
             return True

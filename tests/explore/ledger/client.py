@@ -1,4 +1,4 @@
-"""What a client concludes. Statements are really signed, and the real ``Statements`` judges them.
+"""What a client concludes. Statements are really signed, and the real ``LedgerStatements`` judges them.
 
 Corrupt custodians repeat the statement of whichever honest custodian suits the attacker.
 """
@@ -11,9 +11,9 @@ from contextlib import suppress
 from functools import cache
 from typing import NamedTuple
 
-from keyquorum_core.changes.agreement import Outcome, Statements
+from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
 from keyquorum_core.changes.rules import NO_HISTORY
-from keyquorum_core.changes.statement import Question, Statement, TopicState
+from keyquorum_core.changes.statement import LedgerStatement, Question, TopicState
 from keyquorum_core.errors import UnavailableError
 from tests.explore.ledger.moves import Moves, View, Views
 from tests.explore.ledger.scene import LAST_MOMENT, NOW, Defence, Leaf, Ledger, identity
@@ -21,7 +21,7 @@ from tests.explore.ledger.scene import LAST_MOMENT, NOW, Defence, Leaf, Ledger, 
 _AGE = 86400
 
 
-class _Hashable(Statement):
+class _Hashable(LedgerStatement):
     """A statement that can be the key of a cache."""
 
     def __hash__(self) -> int:
@@ -31,7 +31,7 @@ class _Hashable(Statement):
 class Belief(NamedTuple):
     """What commands report, and the values that a client signs for or encrypts to, by the number of their topic."""
 
-    reports: frozenset[tuple[Leaf, Outcome]] = frozenset()
+    reports: frozenset[tuple[Leaf, ChangeOutcome]] = frozenset()
     values: frozenset[tuple[int, Leaf | None]] = frozenset()
 
     def plus(self, other: Belief) -> Belief:
@@ -77,7 +77,7 @@ class Client:
             belief = belief.plus(self._conclude(statement.roster, same, statement))
         return belief
 
-    def _stale_statement(self, ledger: Ledger, size: int) -> Statement:
+    def _stale_statement(self, ledger: Ledger, size: int) -> LedgerStatement:
         """A statement that is not current, and leaves out all but the withdrawal. This saves many signatures."""
         whole = self._state(ledger, size)
         return dataclasses.replace(
@@ -104,7 +104,7 @@ class Client:
             lie = lie.plus(self._conclude(first, (("a", statement),), statement))
         return lie
 
-    def _statement(self, ledger: Ledger, size: int) -> Statement:
+    def _statement(self, ledger: Ledger, size: int) -> LedgerStatement:
         scene = self._scene
         newest = scene.read(ledger)
         decided = newest if self._without is Defence.ONCE_DECIDED else scene.read(ledger[:size])
@@ -118,7 +118,7 @@ class Client:
             roster=decided.roster.digest,
             ledger_roster=(decided if self._without is Defence.SETTLED_ROSTER else newest).roster.digest,
             size=0,
-            decided_size=0,
+            committed_size=0,
             time=NOW,
             decided_at=NOW,
             max_decision_age=_AGE,
@@ -136,19 +136,21 @@ class Client:
             decided=tuple(scene.digests[each] for each in self._asked if each in decided.valid),
         )
 
-    def _conclusion(self, digest: str, honest: tuple[tuple[str, Statement], ...], repeated: Statement) -> Belief:
+    def _conclusion(
+        self, digest: str, honest: tuple[tuple[str, LedgerStatement], ...], repeated: LedgerStatement
+    ) -> Belief:
         scene = self._scene
         roster = scene.first if digest == scene.first.digest else scene.second
         stated = {**dict(honest), **dict.fromkeys(scene.corrupt, repeated)}
         envelopes = {name: self._sign(statement, name) for name, statement in stated.items()}
-        statements = Statements(roster, self._question, envelopes, {})
+        statements = LedgerStatements(roster, self._question, envelopes, {})
         reports, values = set(), set()
         for leaf in self._asked:
             last_moment = LAST_MOMENT if leaf is Leaf.GRANT else 0
             found = statements.confirmation(
                 scene.digests[leaf], restricts=leaf is Leaf.WITHDRAWAL, last_moment=last_moment
             )
-            if found.outcome is not Outcome.UNKNOWN:
+            if found.outcome is not ChangeOutcome.UNKNOWN:
                 reports.add((leaf, found.outcome))
         for number, topic in enumerate(scene.topics):
             with suppress(UnavailableError):

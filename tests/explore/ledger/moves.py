@@ -15,7 +15,7 @@ from functools import cache
 from itertools import permutations
 from typing import NamedTuple
 
-from keyquorum_core.deciding import meets_deciding_sets
+from keyquorum_core.deciding import meets_commit_quorums
 from keyquorum_core.operators.roster import Roster
 from tests.explore.ledger.scene import Defence, Leaf, Ledger, Scene, Successor
 
@@ -191,7 +191,7 @@ class Moves:
 
     def _meets_all_deciders(self, version: int, heard: frozenset[str]) -> bool:
         trust = self._trusts[version]
-        custodians = meets_deciding_sets(trust.quorum, heard | self._corrupt)
+        custodians = meets_commit_quorums(trust.quorum, heard | self._corrupt)
         witnesses = not trust.decides(trust.independent.keys() - heard)
         if self._without is Defence.ASK_CUSTODIANS:
             return witnesses

@@ -14,7 +14,7 @@ from enum import StrEnum
 from functools import cache
 
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Withdrawal, ended
-from keyquorum_core.changes.rules import judge, leaf_of, name_of
+from keyquorum_core.changes.rules import judge, ledger_entry_of, name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -243,7 +243,7 @@ class Scene:
             return state
         content = self.contents[leaf]
         try:
-            effect = judge(leaf_of(content, state.time), content, self._weakened(state, leaf))
+            effect = judge(ledger_entry_of(content, state.time), content, self._weakened(state, leaf))
         except KeyquorumError:
             return state
         in_force = InForce(effect.digest, effect.means, len(ledger), lambda: content)

@@ -16,7 +16,7 @@ from enum import StrEnum
 from functools import cache
 from typing import NamedTuple
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from tests.explore.ledger.client import Client
 from tests.explore.ledger.moves import Moves, Story, View, Views, changes, put
 from tests.explore.ledger.scene import REPLACES, Cluster, Defence, Leaf, Ledger, Scene, Successor
@@ -35,7 +35,7 @@ class World(NamedTuple):
     views: Views
     settled: Ledger
     """The longest ledger that any honest custodian ever took as decided."""
-    reports: frozenset[tuple[Leaf, Outcome]] = frozenset()
+    reports: frozenset[tuple[Leaf, ChangeOutcome]] = frozenset()
     """Everything that a command could have reported so far."""
     continuation: Ledger = ()
     was_reset: bool = False
@@ -52,7 +52,7 @@ class LedgerSearch:
         self._can_recover = cache(self._moves.can_recover)
         b_differs = story.reset or story.successor in (Successor.CUSTODIAN, Successor.RESTORED)
         self._alike = frozenset(cluster.honest) - ({"b"} if b_differs else set())
-        self.reports: set[tuple[Leaf, Outcome]] = set()
+        self.reports: set[tuple[Leaf, ChangeOutcome]] = set()
         """All that commands reported in some state. A search in which nothing succeeds would prove nothing."""
 
     def run(self) -> int:
@@ -128,10 +128,10 @@ class LedgerSearch:
         usable = {each.name: scene.usable(each.ledger[: each.decided], each.read) for each in members}
 
         for leaf, outcome in world.reports:
-            if outcome is Outcome.FAILED:
+            if outcome is ChangeOutcome.FAILED:
                 if leaf in truth.valid:
                     yield Promise.REPORTED, f"{leaf} was reported as failed, and is in force"
-            elif outcome is Outcome.IN_FORCE and leaf is Leaf.WITHDRAWAL:
+            elif outcome is ChangeOutcome.IN_FORCE and leaf is Leaf.WITHDRAWAL:
                 if any(Leaf.GRANT in each for each in usable.values()):
                     yield Promise.REPORTED, f"{leaf} was reported as in force, and a custodian serves the grant"
             elif leaf not in truth.valid:

@@ -12,16 +12,16 @@ from types import SimpleNamespace as Stub
 
 from keyquorum.jobs.services import methods
 from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation, StatedChange
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import UPGRADED
-from keyquorum_core.changes.transfers import Acceptance, Transfer
+from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.permits import Data
 from keyquorum_custodian.decide.release.data_sets import DataSets
 from keyquorum_gpu_worker.coordinator import standing
@@ -33,7 +33,7 @@ from tests.explore.kept.families import END, identity
 NAME = "hospital"
 OWN_NAMES = {"giver": NAME, "second": NAME, "bob": "bob", "carol": "carol", "dave": "dave"}
 SERVICE = Stub(name="model", listed=True)
-_IN_FORCE = Confirmation(Outcome.IN_FORCE, {}, applied=True)
+_IN_FORCE = Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
 _EPOCH = Stub(policy=Stub(recoverable=True), certificate_digest="none")
 
 
@@ -71,14 +71,14 @@ class Cluster:
         self.files = {name: who for who, name in OWN_NAMES.items() if who != "second"}
         self.withheld, self.withholds = [], lambda: False
         owners = Stub(identity=lambda name: public(self.files[name]))
-        self.control = Control(owners, self.at.sources)
+        self.control = NameControl(owners, self.at.sources)
         self.rights = families._rights(self.at, self.control)
         self.data_sets = DataSets(self.control, Stub(in_use=lambda _: _EPOCH), self.rights)
         self.add(families.roster())
 
     def add(self, content: bytes) -> bool:
         """Returns whether the change is valid."""
-        digest, index = name_of(content).digest, self.changes.decided_size
+        digest, index = name_of(content).digest, self.changes.committed_size
         self.contents[digest] = content
         self.at.read(content)
         self.at.decide(index + 1)
@@ -88,7 +88,7 @@ class Cluster:
         return self.add(value.signed(identity(who), FIRST, date, self.newest(value.topic).digest))
 
     def transfer(self, giver: str, heir: str, by_operators: bool) -> None:
-        value = Transfer(OWN_NAMES[giver], public(giver), OWN_NAMES[heir], public(heir).fingerprint, by_operators)
+        value = OwnerTransfer(OWN_NAMES[giver], public(giver), OWN_NAMES[heir], public(heir).fingerprint, by_operators)
         change = value.change(FIRST, NOW)
         accepted = Acceptance(OWN_NAMES[heir], public(heir), change.digest).change(FIRST, NOW)
         assert self.add(sign_bulletin(change, [identity("ann" if by_operators else giver)]))
@@ -130,11 +130,11 @@ class Cluster:
 
     # -- what a command sees -------------------------------------------------------------------------------------------
 
-    def newest(self, topic) -> Stated:
+    def newest(self, topic) -> StatedChange:
         if topic == UPGRADED and not self.upgraded:
-            return Stated("", "")
+            return StatedChange("", "")
         found = self.changes.at(topic.tag, MAX_INTEGER)
-        return Stated(found.digest, found.means) if found else Stated("", "")
+        return StatedChange(found.digest, found.means) if found else StatedChange("", "")
 
     async def read(self, *_, **__):
         statements = Stub(newest=self.newest, decided=self.newest, problems={}, valid={}, reached=lambda _: NOW)

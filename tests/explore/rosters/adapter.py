@@ -26,7 +26,7 @@ LONG_AGO, NOW = 1_800_000_000, 1_801_000_000
 """All rosters were signed, and all forks made, long ago. Only what voters still vouch for has a lasting effect."""
 
 
-def leaf_of(link: Link) -> int:
+def ledger_entry_of(link: Link) -> int:
     return 2 * link.number + 1
 
 
@@ -108,7 +108,7 @@ class Rules:
 
     def _run(self, me: Voter, memory: Memory, shown: Shown) -> Result:
         """Start the custodian, and let it read the log and the cosignatures."""
-        installed, read = memory.installed, leaf_of(shown.newest) + 2
+        installed, read = memory.installed, ledger_entry_of(shown.newest) + 2
         vouchers = _Vouchers(me, installed, shown)
         if not installed.by_ledger:
             trust = installed.roster.log_trust()
@@ -133,7 +133,7 @@ class Rules:
             approvals=admin,
             clock=lambda: NOW,
         )
-        log.decided_size = decided = rules.decided(read, read + shown.unread)
+        log.committed_size = decided = rules.decided(read, read + shown.unread)
         if shown.accepted and not shown.unread:
             rules.require()
         log.said, log.signed = (), frozenset()
@@ -164,8 +164,8 @@ class _Log:
 
     def __init__(self, installed: Link, shown: Shown, decided: int) -> None:
         self._shown, self._leaves = shown, _leaves(shown.newest)
-        self._known = max(installed, shown.newest, key=leaf_of)
-        self.decided_size, self.said, self.signed = decided, shown.words, shown.signed
+        self._known = max(installed, shown.newest, key=ledger_entry_of)
+        self.committed_size, self.said, self.signed = decided, shown.words, shown.signed
         self.roster = shown.newest.roster if self._leaves else None
 
     def at(self, _tag: str, size: int) -> InForce | None:
@@ -175,7 +175,7 @@ class _Log:
         return self._leaves
 
     def decided(self, topic) -> InForce | None:
-        return self.at(topic.tag, self.decided_size)
+        return self.at(topic.tag, self.committed_size)
 
     def index_of(self, digest: str) -> int | None:
         return next((each.index for each in self._leaves if each.digest == digest), None)
@@ -250,14 +250,14 @@ class _Admin:
         if older and self._shown.older_runs:
             return False
         named = left[1].split(", ") if left else ()
-        chain = max(installed, self._shown.newest, key=leaf_of).chain
+        chain = max(installed, self._shown.newest, key=ledger_entry_of).chain
         meant = (each for link in chain for each in link.custodians if each.name in named and self._is_gone(link, each))
         return all(each.bit & self._shown.stopped for each in meant)
 
     def has_approved(self, line: str) -> bool:
         """With its return, the admin confirms that all custodians have stopped whose keys the roster lacks."""
         assert line == have_stopped(self._installed.roster), f"the search does not know when this is true: {line}"
-        chain = max(self._installed, self._shown.newest, key=leaf_of).chain
+        chain = max(self._installed, self._shown.newest, key=ledger_entry_of).chain
         gone = (each for link in chain for each in link.custodians if self._is_gone(link, each))
         return all(each.bit & self._shown.stopped for each in gone)
 
@@ -271,7 +271,7 @@ class _Admin:
 
 
 def _in_force(link: Link) -> InForce:
-    return InForce(link.roster.digest, str(link.roster.version), leaf_of(link), lambda: link.roster)
+    return InForce(link.roster.digest, str(link.roster.version), ledger_entry_of(link), lambda: link.roster)
 
 
 @lru_cache(maxsize=64)

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from tests.explore.rosters.adapter import Memory, Result, Rules, Shown, leaf_of
+from tests.explore.rosters.adapter import Memory, Result, Rules, Shown, ledger_entry_of
 from tests.explore.rosters.chains import Link, Voter
 
 EVERYONE = (1 << 16) - 1
@@ -49,7 +49,7 @@ class Step(NamedTuple):
 
     def __str__(self) -> str:
         memory, shown = self.memory, self.shown
-        signers = " ".join(str(voter) for voter, size in shown.sizes if size > leaf_of(shown.newest))
+        signers = " ".join(str(voter) for voter, size in shown.sizes if size > ledger_entry_of(shown.newest))
         confirmed = " ".join(str(number + 1) for number, said in enumerate(shown.words or ()) if said.bit_count() > 1)
         text = (
             f"has roster {memory.installed.number + 1}, reads log {memory.installed.log + 1} up to roster"
@@ -87,8 +87,8 @@ def walk(
                 step = Step(before, memory, shown, rules.run(me, memory, shown))
                 yield step
                 # Only the last decided roster matters for what follows.
-                if installed.by_ledger and step.result.decided > leaf_of(newest):
-                    found.append((memory._replace(decided=leaf_of(newest) + 1), step))
+                if installed.by_ledger and step.result.decided > ledger_entry_of(newest):
+                    found.append((memory._replace(decided=ledger_entry_of(newest) + 1), step))
         for each in found:
             if each[0] not in seen:
                 seen.add(each[0])
@@ -104,17 +104,17 @@ def installing(memory: Memory, link: Link, last: Link) -> Memory:
 
 def _views(last: Link, memory: Memory, newest: Link, fork: Fork, support: Support) -> Iterator[Shown]:
     installed = memory.installed
-    log, read, sizes = installed.log, leaf_of(newest) + 2, []
+    log, read, sizes = installed.log, ledger_entry_of(newest) + 2, []
     whole = EVERYONE if log < fork.log else support.branch if log == fork.log else support.later
     for voter in installed.voters:
         size = read if voter.bit & whole else min(read, fork.size) if log == fork.log else 0
         # Its successor's roster was signed after it had lost its disk.
         if voter in last.lost and voter.bit & ~support.fresh:
-            size = min(size, leaf_of(last.chain[last.lost[voter]]))
+            size = min(size, ledger_entry_of(last.chain[last.lost[voter]]))
         if size:
             sizes.append((voter, size))
     words = None if memory.decided else support.words[: installed.number + 1]
     shown = Shown(newest, tuple(sizes), support.fresh, support.stopped, words, fork.older_runs)
     yield shown
-    if max(installed, newest, key=leaf_of).renewals:
+    if max(installed, newest, key=ledger_entry_of).renewals:
         yield shown._replace(handovers=False)

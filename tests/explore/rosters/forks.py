@@ -13,7 +13,7 @@ from functools import cache
 from itertools import product, starmap
 from typing import NamedTuple
 
-from tests.explore.rosters.adapter import Rules, leaf_of
+from tests.explore.rosters.adapter import Rules, ledger_entry_of
 from tests.explore.rosters.chains import Link, Voter, mask
 from tests.explore.rosters.custodian import EVERYONE, Fork, Step, Support, steps
 
@@ -125,7 +125,7 @@ class _Scene:
     def __init__(self, rules: Rules, last: Link, fork: Fork, harm: Harm) -> None:
         self.rules, self.last, self.fork, self._harm = rules, last, fork, harm
         self.words = sum(map(_word, last.chain[1:]))
-        self._shared_words = sum(_word(link) for link in last.chain if leaf_of(link) < fork.size)
+        self._shared_words = sum(_word(link) for link in last.chain if ledger_entry_of(link) < fork.size)
         self._harming, self._confirming = cache(self._new_harming), cache(self._new_confirming)
 
     def _new_harming(self, me: Voter, log: int) -> _Goal:
@@ -135,7 +135,7 @@ class _Scene:
             installed = step.memory.installed
             if installed.log != log or not (installed.by_ledger or fork.older_runs):
                 return False
-            has_branch = log > fork.log or leaf_of(step.shown.newest) + 1 >= fork.size
+            has_branch = log > fork.log or ledger_entry_of(step.shown.newest) + 1 >= fork.size
             return step.result.serves and has_branch if lasting else step.result.decided > fork.size
 
         return _Goal(self, me, log, wanted, lasting=lasting)
@@ -210,7 +210,7 @@ def attacks(rules: Rules, last: Link, harm: Harm, *, old_disk: bool = False) -> 
     pairs = [(one[0], other[one is other]) for one, other in product(kinds, kinds) if one is not other or one[1:]]
     places = {(each, link.log) for link in last.chain for each in link.custodians}
     older = (False,) if last.chain[0].by_ledger else (False, True)
-    for fork in starmap(Fork, product(range(last.log + 1), range(0, leaf_of(last) + 2, 2), older)):
+    for fork in starmap(Fork, product(range(last.log + 1), range(0, ledger_entry_of(last) + 2, 2), older)):
         scene = _Scene(rules, last, fork, harm)
         for later, pair in product(range(fork.log + old_disk, last.log + 1), pairs):
             is_mirror = later == fork.log and pair[0].bit > pair[1].bit

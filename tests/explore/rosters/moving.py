@@ -11,7 +11,7 @@ from functools import cache, lru_cache
 from itertools import combinations, product
 from typing import NamedTuple
 
-from tests.explore.rosters.adapter import Memory, Rules, Shown, leaf_of
+from tests.explore.rosters.adapter import Memory, Rules, Shown, ledger_entry_of
 from tests.explore.rosters.chains import Link, Voter, mask
 from tests.explore.rosters.custodian import EVERYONE, Step, walk
 
@@ -96,7 +96,7 @@ class _Fork:
 
     def _deceived(self, me: Voter, confirmed: Link, side: int, held: Keys, words: Words) -> Step | None:
         """How the custodian serves its branch, or decides more of it than it has ``confirmed``."""
-        known = leaf_of(confirmed) + 1
+        known = ledger_entry_of(confirmed) + 1
         for step in self._steps(me, side, held, words):
             if step.result.decided > known or (step.result.decided == known and step.result.serves):
                 return step
@@ -117,7 +117,7 @@ class _Fork:
 
     def _decides(self, me: Voter, roster: Link, side: int, held: Keys, words: Words) -> Step | None:
         found = self._steps(me, side, held, words)
-        return next((step for step in found if step.result.decided > leaf_of(roster)), None)
+        return next((step for step in found if step.result.decided > ledger_entry_of(roster)), None)
 
     def _find_words(self, held: Keys, side: int) -> Words:
         """All confirmations that the attacker can get. Each counts in both branches, and can lead to the next."""
@@ -134,7 +134,7 @@ class _Fork:
         last = self._last
 
         def views(memory: Memory, newest: Link) -> Iterator[Shown]:
-            installed, read = memory.installed, leaf_of(newest) + 2
+            installed, read = memory.installed, ledger_entry_of(newest) + 2
             signers = side & mask(installed.voters) | mask(key.owner for key in held & _keys(installed))
             if read <= self._size:
                 signers = EVERYONE
@@ -142,7 +142,7 @@ class _Fork:
             signed = words & _signable(newest, _keys(*newest.chain))
             shown = Shown(newest, sizes, fresh=signers, stopped=~last.members, words=(), signed=signed)
             yield shown
-            if max(installed, newest, key=leaf_of).renewals:
+            if max(installed, newest, key=ledger_entry_of).renewals:
                 yield shown._replace(handovers=False)
 
         return walk(self._rules, last, me, last.log, views)
@@ -173,7 +173,7 @@ def _cases(last: Link, roster: Link) -> Iterator[tuple[Keys, int]]:
 def attacks(rules: Rules, last: Link) -> Iterator[str]:
     """The story of each attack on a chain that stays in one log. ``a+`` stands for the renewed keys of ``a``."""
     for shared in last.chain[:-1]:
-        fork = _Fork(rules, last, leaf_of(shared) + 1)
+        fork = _Fork(rules, last, ledger_entry_of(shared) + 1)
         for roster in last.chain[shared.number + 1 :]:
             for held, side in _cases(last, roster):
                 if story := fork.attack(roster, held, side):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.explore.rosters.adapter import Memory, Result, Rules, Shown, leaf_of
+from tests.explore.rosters.adapter import Memory, Result, Rules, Shown, ledger_entry_of
 from tests.explore.rosters.chains import Link, Voter, mask
 from tests.explore.rosters.custodian import EVERYONE, Fork, Support, installing, steps
 
@@ -31,14 +31,14 @@ class DeadEnd(NamedTuple):
 
 def memories(rules: Rules, last: Link, me: Voter) -> set[Memory]:
     """Everything that ``me`` can have on its disk. A fork gives no other memory than one history does."""
-    fork = Fork(last.log, leaf_of(last) + 2)
+    fork = Fork(last.log, ledger_entry_of(last) + 2)
     support = Support(stopped=EVERYONE, words=(EVERYONE,) * len(last.chain))
     return {step.memory for step in steps(rules, last, me, fork, support, last.log)}
 
 
 def with_newest(rules: Rules, last: Link, me: Voter, memory: Memory, **shown) -> Result:
     """``me`` installs the newest roster, whose voters cosign everything. Nobody has confirmed a roster."""
-    sizes = tuple((each, leaf_of(last) + 2) for each in last.voters)
+    sizes = tuple((each, ledger_entry_of(last) + 2) for each in last.voters)
     # No handover leads over two renewals, so an admin that has missed both must take the first keys as lost.
     stopped = EVERYONE & ~last.members | mask(each for each, count in last.renewals.items() if count > 1)
     honest = Shown(last, sizes, mask(last.voters), stopped, ())

@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies.driver import Driver
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.storage.database import OutboxRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_core.leaves.types import NOTHING, Ceremony, parse_leaf
+from keyquorum_core.leaves.types import NOTHING, Ceremony, parse_ledger_entry
 from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.ceremonies import with_coordinator
@@ -79,11 +79,11 @@ async def until(done: Callable[[], Any]) -> None:
 
 async def bring_back(scene: CeremonyScene, name: str) -> None:
     """Start a custodian, and wait until it knows what was committed meanwhile. Before that, it refuses its repair."""
-    committed = max(node.changes.decided_size for node in scene.committee.nodes.values())
+    committed = max(node.changes.committed_size for node in scene.committee.nodes.values())
     await scene.up(name)
     await scene.probe(name)
     await scene.running.server.witnesses.decide()
-    await until(lambda: scene.committee.nodes[name].changes.decided_size >= committed)
+    await until(lambda: scene.committee.nodes[name].changes.committed_size >= committed)
 
 
 async def leaves(scene: CeremonyScene) -> list[Ceremony]:
@@ -95,13 +95,13 @@ async def leaves(scene: CeremonyScene) -> list[Ceremony]:
         await asyncio.sleep(0.02)
     size = sequencer.latest.checkpoint.size
     entries = decode_bundle(await sequencer.tile(EntryBundle(0, size)), size) if size else ()
-    return [leaf for leaf in map(parse_leaf, entries) if isinstance(leaf, Ceremony)]
+    return [leaf for leaf in map(parse_ledger_entry, entries) if isinstance(leaf, Ceremony)]
 
 
 async def test_a_key_is_rotated_and_the_old_epoch_still_derives(scene: CeremonyScene) -> None:
     await scene.generate()
     before = scene.root(1)
-    events = await scene.run(await scene.plan(Kind.ROTATE))
+    events = await scene.run(await scene.plan(CeremonyKind.ROTATE))
     steps = ["propose", "share", "deliver", "confirm", "activate", "done"]
     assert list(dict.fromkeys(event.step for event in events)) == steps
     newest, oldest = await scene.epochs()
@@ -117,9 +117,9 @@ async def test_only_a_rotation_that_leaves_work_asks_for_maintenance_at_once(sce
     await scene.generate()
     told = []
     monkeypatch.setattr(scene.running.server.ceremonies, "_on_end", told.append)
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await scene.down("is-1")
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     assert told == [False, True]
 
 
@@ -132,7 +132,7 @@ async def test_a_ceremonys_leaf_enters_also_while_another_one_keeps_running(scen
 async def test_an_absent_custodian_is_stale_and_repaired_when_it_is_back(scene: CeremonyScene) -> None:
     await scene.generate()
     await scene.down("is-1")
-    events = await scene.run(await scene.plan(Kind.ROTATE))
+    events = await scene.run(await scene.plan(CeremonyKind.ROTATE))
     assert "is-1" in events[-1].note
     assert (await scene.epochs())[0].stale == ["is-1"]
     await scene.running.server.tending.look()
@@ -148,7 +148,7 @@ async def test_an_absent_custodian_is_stale_and_repaired_when_it_is_back(scene: 
 async def test_a_custodian_that_missed_only_the_end_needs_no_repair(scene: CeremonyScene) -> None:
     await scene.generate()
     with scene.wire.drop("Ceremonies/Activate", at="no-1"):
-        events = await scene.run(await scene.plan(Kind.ROTATE))
+        events = await scene.run(await scene.plan(CeremonyKind.ROTATE))
         assert "no-1" in events[-1].note
     assert (await scene.epochs())[0].stale == ["no-1"]
     await scene.running.server.tending.look()
@@ -162,7 +162,7 @@ async def test_a_custodian_that_was_rebuilt_and_not_heard_is_stale_no_more_once_
 ) -> None:
     await scene.generate()
     await scene.down("is-1")
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await bring_back(scene, "is-1")
     tending = scene.running.server.tending
 
@@ -186,7 +186,7 @@ async def test_too_many_absent_stop_a_rotation_which_leaves_the_epoch_as_it_was(
     before = scene.root(1)
     await scene.down("is-1")
     await scene.down("no-1")
-    error = await refusal(scene.run(await scene.plan(Kind.ROTATE)))
+    error = await refusal(scene.run(await scene.plan(CeremonyKind.ROTATE)))
     assert (error.details["step"], error.details["custodian"]) == ("propose", "is-1,no-1")
     await scene.up("is-1")
     await scene.up("no-1")
@@ -221,7 +221,7 @@ async def test_a_scheduled_ceremony_that_waits_for_an_admin_holds_up_no_other_wo
     """A hostile custodian can say so for a week. Repairs and the return of restored custodians share this loop."""
     monkeypatch.setattr("keyquorum_coordinator.ceremonies.maintenance._FIRST_PAUSE", 0.0)
     await scene.generate(policy=POLICY)
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     monkeypatch.setattr(scene.committee.nodes["ch-1"].ceremonies.approvals, "automatic", lambda kind: kind != "rotate")
     clock.offset += POLICY.rotate_after_seconds + POLICY.retain_seconds
     for _ in range(2):
@@ -246,7 +246,7 @@ async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_othe
     for key_id, name in (("key-1", "is-1"), ("key-2", "no-1")):
         await scene.generate(key_id)
         await scene.down(name)
-        await scene.run(await scene.plan(Kind.ROTATE, key_id))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE, key_id))
         await bring_back(scene, name)
         approvals = scene.committee.nodes["is-1"].ceremonies.approvals
         monkeypatch.setattr(approvals, "automatic", lambda kind: kind != "repair")
@@ -266,7 +266,7 @@ async def test_a_restarted_coordinator_starts_no_second_repair(
 
     await scene.generate()
     await scene.down("is-1")
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await bring_back(scene, "is-1")
     monkeypatch.setattr(scene.committee.nodes["is-1"].ceremonies.approvals, "automatic", lambda _: False)
     await look()
@@ -277,7 +277,7 @@ async def test_a_restarted_coordinator_starts_no_second_repair(
     assert ceremonies.running == 1
     scene.approve("is-1")
     await until(lambda: not ceremonies.running)
-    assert [each.step for each in await ceremonies.records() if each.kind == Kind.REPAIR] == ["done"]
+    assert [each.step for each in await ceremonies.records() if each.kind == CeremonyKind.REPAIR] == ["done"]
 
 
 async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene, clock: Clock) -> None:
@@ -285,7 +285,7 @@ async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene
     manifest = scene.committee.manifest("key-1", not_after=int(clock()) + 10**6)
     alice = scene.running.caller("owner", "alice")
     job = await alice.jobs.Submit(pb.SubmitRequest(manifest=sign_manifest(manifest, scene.committee.owner.identity)))
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     clock.offset += POLICY.retain_seconds + 1
     await scene.running.server.tending.look()
     assert [each.state for each in await scene.epochs()] == ["active", "retired"]
@@ -296,7 +296,7 @@ async def test_a_retired_epoch_stays_while_a_job_runs_on_it(scene: CeremonyScene
 
 async def test_destruction_waits_for_every_operator_and_says_for_whom(scene: CeremonyScene) -> None:
     await scene.generate()
-    plan = await scene.plan(Kind.DESTROY)
+    plan = await scene.plan(CeremonyKind.DESTROY)
     running = asyncio.ensure_future(scene.run(plan))
     nodes = scene.committee.nodes.values()
     await until(lambda: all(node.ceremonies.approvals.pending() for node in nodes))
@@ -312,13 +312,13 @@ async def test_destruction_waits_for_every_operator_and_says_for_whom(scene: Cer
     assert events[-1].step == "done"
     assert any(set(event.waiting) == set(scene.committee.ids) for event in events)
     assert [each.state for each in await scene.epochs()] == ["destroyed"]
-    error = await refusal(scene.run(await scene.plan(Kind.ROTATE)))
+    error = await refusal(scene.run(await scene.plan(CeremonyKind.ROTATE)))
     assert error.reason is Reason.KEY_STATE
 
 
 async def test_a_rejection_ends_the_waiting_of_all(scene: CeremonyScene) -> None:
     await scene.generate()
-    running = asyncio.ensure_future(scene.run(await scene.plan(Kind.DESTROY)))
+    running = asyncio.ensure_future(scene.run(await scene.plan(CeremonyKind.DESTROY)))
     nodes = scene.committee.nodes
     await until(lambda: all(node.ceremonies.approvals.pending() for node in nodes.values()))
     (row,) = nodes["no-1"].ceremonies.approvals.pending()
@@ -332,7 +332,7 @@ async def test_a_rejection_ends_the_waiting_of_all(scene: CeremonyScene) -> None
 
 async def test_an_operator_cancels_what_waits(scene: CeremonyScene) -> None:
     await scene.generate()
-    plan = await scene.plan(Kind.DESTROY)
+    plan = await scene.plan(CeremonyKind.DESTROY)
     running = asyncio.ensure_future(scene.run(plan))
     await until(lambda: all(node.ceremonies.approvals.pending() for node in scene.committee.nodes.values()))
     cancelled = await scene.operator.keys.CancelCeremony(
@@ -350,12 +350,12 @@ async def test_an_operator_cancels_what_waits(scene: CeremonyScene) -> None:
 
 async def test_another_coordinator_learns_of_keys_and_goes_on_with_them(scene: CeremonyScene) -> None:
     await scene.generate(policy=POLICY)
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     await scene.another_coordinator()
     await scene.running.server.fanout.probe_all()
     await scene.running.server.tending.look()
     assert [(each.epoch, each.state) for each in await scene.epochs()] == [(2, "active"), (1, "retired")]
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     assert scene.root(3)
 
 
@@ -370,21 +370,21 @@ async def test_another_coordinator_finishes_what_the_first_began(
     """
     await scene.generate()
     await scene.down("is-1")
-    plan = await scene.plan(Kind.ROTATE)
-    ask = Driver.ask
+    plan = await scene.plan(CeremonyKind.ROTATE)
+    ask = CeremonyDriver.ask
 
-    async def lost(self: Driver, at: Any, names: Any, call: Any, **options: Any) -> Any:
+    async def lost(self: CeremonyDriver, at: Any, names: Any, call: Any, **options: Any) -> Any:
         asked = await ask(self, at, names, call, **options)
         if at == step:
             raise UnavailableError(Reason.STORAGE, "the coordinator's disk is gone")
         return asked
 
-    async def silent(self: Driver, error: Any) -> None:
+    async def silent(self: CeremonyDriver, error: Any) -> None:
         return None
 
     with monkeypatch.context() as patch:
-        patch.setattr(Driver, "ask", lost)
-        patch.setattr(Driver, "cancel", silent)
+        patch.setattr(CeremonyDriver, "ask", lost)
+        patch.setattr(CeremonyDriver, "cancel", silent)
         await refusal(scene.run(plan))
     await bring_back(scene, "is-1")
     await scene.another_coordinator()

@@ -10,7 +10,7 @@ from typing import Any
 import grpc.aio
 import pytest
 
-from keyquorum_coordinator.ceremonies.make import Making
+from keyquorum_coordinator.ceremonies.make import MakeDriver
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id
@@ -138,7 +138,7 @@ def test_a_certificate_over_a_mebibyte_is_made_whole() -> None:
     plan = CeremonyPlan(new_ceremony_id(), "k1", 1, "MLKEM768_X25519", "demo", "0" * 64, quorum, 1)
     certificate = EpochCertificate(plan, (bytes(32),) * quorum.seed_count)
     identities = {name: Identity.generate() for name in quorum.ids}
-    generate = object.__new__(Making)
+    generate = object.__new__(MakeDriver)
     generate.plan = plan
     generate._verified_early = {}
     generate.identities = {name: identity.public for name, identity in identities.items()}

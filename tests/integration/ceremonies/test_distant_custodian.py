@@ -13,7 +13,7 @@ import pytest
 from keyquorum_coordinator.ceremonies.ahead import distant
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.custodians.latency import Latency
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -71,7 +71,7 @@ async def test_two_steps_share_one_round_trip(scene, monkeypatch):
         delayed(scene, monkeypatch, "Propose", until="Share"),
         delayed(scene, monkeypatch, "Deliver", until="Confirm"),
     ):
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
     newest = (await scene.epochs())[0]
     assert (newest.epoch, newest.stale) == (2, [])
     assert scene.root(2, FAR, "no-1") == scene.root(2, "is-1", "se-1") != scene.root(1)
@@ -92,7 +92,7 @@ async def test_a_custodian_that_refuses_a_call_ahead_is_asked_again(scene, monke
     monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.GRACE", 60)
     scene.wire.rewrite_requests("Ceremonies/Propose", hold, at=FAR)
     with scene.wire.rewrite_requests("Ceremonies/Share", note, at=FAR) as calls:
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
     assert [(call.requests[0].ahead, len(call.answers)) for call in calls] == [(True, 0), (False, 1)]
     assert (await scene.epochs())[0].stale == []
     assert scene.root(2, FAR, "no-1") == scene.root(2, "is-1", "se-1")
@@ -100,7 +100,7 @@ async def test_a_custodian_that_refuses_a_call_ahead_is_asked_again(scene, monke
 
 async def test_the_others_go_on_if_it_vanishes_after_a_call_ahead_and_it_is_repaired(scene, monkeypatch):
     with monkeypatch.context() as patch, delayed(scene, patch, "Propose", until="Share", lost=True):
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
     assert (await scene.epochs())[0].stale == [FAR]
     await scene.running.server.tending.look()
     assert (await scene.epochs())[0].stale == []

@@ -14,7 +14,7 @@ import pytest
 
 from keyquorum.admin.inbox.declaration import read_declaration
 from keyquorum.admin.operators.policies import SETS, compile_set
-from keyquorum_coordinator.drills.engine import Drills
+from keyquorum_coordinator.drills.engine import DrillEngine
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
@@ -22,11 +22,11 @@ from keyquorum_core.drill_report import FULL, KINDS, DrillOutcome, DrillReport
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.joining.words import words_of
-from keyquorum_core.leaves.types import Drill, parse_leaf
+from keyquorum_core.leaves.types import DrillEntry, parse_ledger_entry
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.lists import LIST_KINDS
-from keyquorum_custodian.metrics import Metrics
+from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1 import drills_pb2 as pb
@@ -115,9 +115,9 @@ async def test_a_full_drill_passes_and_leaves_everything_as_it_was(scene: DrillS
     assert [each.state for each in await scene.epochs(CANARY)].count("active") == 1
     assert not any(node.canary.any for node in scene.committee.nodes.values())
     # The ledger has one leaf about it, by the digest of what was signed.
-    await scene.running.server.outbox.settle(request_id(Drill.TYPE, report.drill_id))
-    leaves = [parse_leaf(each) for each in all_leaves(scene.running.server.sequencer._ledger)]
-    drills = [each for each in leaves if isinstance(each, Drill)]
+    await scene.running.server.outbox.settle(request_id(DrillEntry.TYPE, report.drill_id))
+    leaves = [parse_ledger_entry(each) for each in all_leaves(scene.running.server.sequencer._ledger)]
+    drills = [each for each in leaves if isinstance(each, DrillEntry)]
     assert [(each.drill, each.passed, each.report_sha256) for each in drills] == [(FULL, True, report.digest)]
     records = await scene.drills.kinds()
     assert all(records[kind].passed and records[kind].last_passed for kind in (*KINDS, FULL))
@@ -125,7 +125,7 @@ async def test_a_full_drill_passes_and_leaves_everything_as_it_was(scene: DrillS
 
 async def test_no_drill_touches_a_key_that_is_not_a_canary(scene: DrillScene, monkeypatch: pytest.MonkeyPatch) -> None:
     driven: list[str] = []
-    monkeypatch.setattr(Drills, "_drive", lambda *arguments: driven.append("driven"))
+    monkeypatch.setattr(DrillEngine, "_drive", lambda *arguments: driven.append("driven"))
     for kind in (*KINDS, FULL):
         with pytest.raises(RefusedError) as caught:
             await scene.drill(kind, REAL)
@@ -140,7 +140,7 @@ async def test_no_drill_touches_a_key_that_is_not_a_canary(scene: DrillScene, mo
 
 async def test_only_the_drills_own_forgeries_are_counted_apart(scene: DrillScene) -> None:
     """Every other forgery must still raise the alert, even if it names the drill's identity and its canary."""
-    metrics = Metrics("ch-1", "CH")
+    metrics = CustodianMetrics("ch-1", "CH")
     answering = Answering(scene.committee.nodes["ch-1"], metrics)
 
     def counter_of(key_id: str, signer: Identity) -> str:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -56,7 +56,7 @@ async def test_a_coordinator_shows_when_a_job_began_to_a_custodian_that_was_down
         assert (await opened(owner, job)).items() >= {("ch-1", None), ("is-1", None)}
         await scene.up("no-1")
         await scene.probe("no-1")
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         clock.ahead = 1000
         backdated = await submit(issued_at=int(time.time()) - 10)
         async with asyncio.timeout(60):

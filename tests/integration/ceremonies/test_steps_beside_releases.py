@@ -20,10 +20,10 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from benchmarks.ceremonies import LOST, SEVENTEEN, TEN_THOUSAND
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate, commitments_to
 from keyquorum_core.ceremony.rebuild import GIFT_TYPE, REBUILD_REQUEST_TYPE, RebuildRequest, seal_gift
-from keyquorum_core.ceremony.states import Kind, State, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign
 from keyquorum_custodian.keys.epochs import HeldEpoch
-from keyquorum_custodian.keys.verified import Facts
+from keyquorum_custodian.keys.verified import EpochCertificateFacts
 from keyquorum_custodian.offload import WorkThread
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -120,34 +120,34 @@ def parts_to(make: Make, name: str) -> list[pb.SealedParts]:
     return [pb.SealedParts(**{"from": part.sender}, to=part.to, sealed=part.sealed) for part in make.parts(name)]
 
 
-async def rotation_at(served: Served, step: Step) -> tuple[Make, Callable[[], Awaitable[Any]]]:
+async def rotation_at(served: Served, step: CeremonyStep) -> tuple[Make, Callable[[], Awaitable[Any]]]:
     """Advance a rotation to a step at the served custodian. Return the rotation and a call for that step."""
     make = Make.rotate(served.committee, KEY)
     calls = served.ceremonies
-    if step is Step.PROPOSE:
+    if step is CeremonyStep.PROPOSE:
         return make, lambda: calls.Propose(pb.ProposeRequest(plan=make.envelope, ceremony_keys=True))
     make.propose()
-    if step is Step.SHARE:
+    if step is CeremonyStep.SHARE:
         keys = [make.keys[name] for name in make.present]
         return make, lambda: calls.Share(pb.ShareRequest(ceremony_id=make.id, keys=keys))
     make.share()
-    if step is Step.DELIVER:
+    if step is CeremonyStep.DELIVER:
         request = pb.DeliverRequest(ceremony_id=make.id, headers=make.headers, parts=parts_to(make, ME))
         return make, lambda: calls.Deliver(request)
     make.deliver()
-    if step is Step.CONFIRM:
+    if step is CeremonyStep.CONFIRM:
         stated = [make.commitments[name] for name in make.present]
         return make, lambda: calls.Confirm(pb.ConfirmRequest(ceremony_id=make.id, commitments=stated))
     served.committee.ledger.enter(make.confirm().certificate)  # the next release brings it
     return make, lambda: calls.Activate(pb.ActivateRequest(ceremony_id=make.id, certificate=make.certificate))
 
 
-async def rebuild_at(served: Served, step: Step) -> Callable[[], Awaitable[Any]]:
+async def rebuild_at(served: Served, step: CeremonyStep) -> Callable[[], Awaitable[Any]]:
     committee, calls = served.committee, served.ceremonies
-    target = ME if step is Step.RESTORE else "no-1"
+    target = ME if step is CeremonyStep.RESTORE else "no-1"
     leave_behind(committee, target, KEY)
     rebuild = Rebuild(committee, KEY, 2, target).propose()
-    if step is Step.GIVE:
+    if step is CeremonyStep.GIVE:
         return lambda: calls.Give(pb.GiveRequest(ceremony_id=rebuild.id, request=rebuild.request))
     rebuild.give()
     gifts = [
@@ -162,12 +162,20 @@ def held(served: Served) -> Held:
     return served.work
 
 
-STEPS = [Step.PROPOSE, Step.SHARE, Step.DELIVER, Step.CONFIRM, Step.ACTIVATE, Step.GIVE, Step.RESTORE]
+STEPS = [
+    CeremonyStep.PROPOSE,
+    CeremonyStep.SHARE,
+    CeremonyStep.DELIVER,
+    CeremonyStep.CONFIRM,
+    CeremonyStep.ACTIVATE,
+    CeremonyStep.GIVE,
+    CeremonyStep.RESTORE,
+]
 
 
 @pytest.mark.parametrize("step", STEPS)
-async def test_everything_else_is_answered_while_a_step_is_under_way(served: Served, step: Step) -> None:
-    if step in (Step.GIVE, Step.RESTORE):
+async def test_everything_else_is_answered_while_a_step_is_under_way(served: Served, step: CeremonyStep) -> None:
+    if step in (CeremonyStep.GIVE, CeremonyStep.RESTORE):
         call = await rebuild_at(served, step)
     else:
         _, call = await rotation_at(served, step)
@@ -200,7 +208,7 @@ async def test_the_ceremony_s_key_is_overwritten_while_the_ledger_decides(served
 
 
 async def test_a_key_s_next_step_waits_for_the_one_under_way(served: Served) -> None:
-    make, deliver = await rotation_at(served, Step.DELIVER)
+    make, deliver = await rotation_at(served, CeremonyStep.DELIVER)
     work = held(served)
     work.hold()
     first = asyncio.ensure_future(deliver())
@@ -216,13 +224,13 @@ async def test_a_key_s_next_step_waits_for_the_one_under_way(served: Served) -> 
     assert (await cancel).was == "delivered"
     row = served.committee.nodes[ME].keystore.ceremony(make.id)
     assert row is not None
-    assert (row.state, row.cancelled_from) == (State.CANCELLED, State.DELIVERED)
+    assert (row.state, row.cancelled_from) == (CeremonyState.CANCELLED, CeremonyState.DELIVERED)
 
 
 async def test_another_key_s_step_does_not_wait(served: Served) -> None:
     """It does not wait for the other key's step to finish. Only its computation queues, in the single work thread."""
     other = Make(served.committee, served.committee.plan("key-2"))
-    _, deliver = await rotation_at(served, Step.DELIVER)
+    _, deliver = await rotation_at(served, CeremonyStep.DELIVER)
     work = held(served)
     work.hold()
     first = asyncio.ensure_future(deliver())
@@ -238,7 +246,7 @@ async def test_another_key_s_step_does_not_wait(served: Served) -> None:
 
 
 async def test_nothing_is_stored_of_a_step_that_its_caller_gave_up_on(served: Served) -> None:
-    make, deliver = await rotation_at(served, Step.DELIVER)
+    make, deliver = await rotation_at(served, CeremonyStep.DELIVER)
     work = held(served)
     store = served.committee.nodes[ME].keystore
     work.hold()
@@ -252,7 +260,7 @@ async def test_nothing_is_stored_of_a_step_that_its_caller_gave_up_on(served: Se
     await work(int)  # what was begun is through
     row = store.ceremony(make.id)
     assert row is not None
-    assert (row.state, store.answer(make.id, Step.DELIVER)) == (State.SHARED, None)
+    assert (row.state, store.answer(make.id, CeremonyStep.DELIVER)) == (CeremonyState.SHARED, None)
     assert store.seeds(row) == {}
     answer = await deliver()
     make.commitments[ME] = answer.commitments
@@ -282,8 +290,10 @@ async def _rebuild_ten_thousand(committee: Committee) -> None:
     # An epoch to release from. What a release costs is not the question here: it has one seed.
     first = quorum.indices_of(LOST)[0]
     certified = EpochCertificate(small, (bytes(32),) * quorum.seed_count)
-    node.epochs.add(HeldEpoch(Facts.of(certified, [first]), {first: os.urandom(32)}), int(node.clock()))
-    repair = committee.plan("key-2", kind=Kind.REPAIR, certificate=made.digest, target=LOST, policy=made.plan.policy)
+    node.epochs.add(HeldEpoch(EpochCertificateFacts.of(certified, [first]), {first: os.urandom(32)}), int(node.clock()))
+    repair = committee.plan(
+        "key-2", kind=CeremonyKind.REPAIR, certificate=made.digest, target=LOST, policy=made.plan.policy
+    )
     served = Served(committee, LOST, WorkThread("ceremonies"))
     await served.start()
     proposal = pb.ProposeRequest(plan=committee.sign_plan(repair), certificate=certificate, ceremony_keys=True)

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import running_cluster, scene
 from tests.support.scenes.ceremony_scene import CeremonyScene
@@ -44,7 +44,7 @@ async def test_a_new_epoch_is_seen_at_once_and_who_goes_is_counted_out(scene: Ce
     known = pb.ClusterStatusRequest(keys_digest=found.keys_digest)
     short = await scene.operator.cluster.Status(known)
     assert (len(short.epochs), holders(short, 1)) == (0, set())
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     found = await scene.operator.cluster.Status(known)
     assert [(each.epoch, each.state) for each in found.epochs] == [(2, "active"), (1, "retired")]
     assert holders(found, 2) == set(scene.committee.ids)  # not what they said before the rotation

@@ -22,7 +22,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.leaves.types import NO_POLICY, JobDenied, parse_leaf
+from keyquorum_core.leaves.types import NO_POLICY, JobDenied, parse_ledger_entry
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -293,7 +293,7 @@ async def test_a_job_denied_at_submission_is_told_to_its_owner_and_to_the_ledger
 
 async def denials(running: Running) -> list[JobDenied]:
     for _ in range(500):
-        leaves = [parse_leaf(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
+        leaves = [parse_ledger_entry(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
         found = [leaf for leaf in leaves if isinstance(leaf, JobDenied)]
         if found:
             return found

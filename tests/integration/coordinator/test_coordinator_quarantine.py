@@ -14,7 +14,7 @@ import pytest
 
 from keyquorum_coordinator.jobs.dispatching.quarantine import ALARM, entries
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.leaves.types import Alarm, parse_leaf
+from keyquorum_core.leaves.types import AlarmEntry, parse_ledger_entry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support import forked
 from tests.support.fakes.fake_ceremonies import start_committee
@@ -64,10 +64,10 @@ async def ask(
     await running.server.quarantine.settled()
 
 
-async def alarms(running: Running) -> list[Alarm]:
+async def alarms(running: Running) -> list[AlarmEntry]:
     await running.server.outbox._some()
-    found = [parse_leaf(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
-    return [leaf for leaf in found if isinstance(leaf, Alarm)]
+    found = [parse_ledger_entry(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
+    return [leaf for leaf in found if isinstance(leaf, AlarmEntry)]
 
 
 async def test_a_worker_that_enough_custodians_quarantined_loses_its_jobs_and_gets_none(running: Running) -> None:

@@ -14,7 +14,7 @@ from keyquorum_coordinator.jobs.dispatching.quarantine import entries
 from keyquorum_coordinator.jobs.revocations import MAX_RELAYED
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
-from keyquorum_core.leaves.types import Revocation, parse_leaf
+from keyquorum_core.leaves.types import RevocationEntry, parse_ledger_entry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee
@@ -38,10 +38,10 @@ async def running(tmp_path: Path) -> AsyncIterator[Running]:
     await committee.stop()
 
 
-async def leaves(running: Running) -> list[Revocation]:
+async def leaves(running: Running) -> list[RevocationEntry]:
     await running.server.outbox._some()
-    found = [parse_leaf(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
-    return [leaf for leaf in found if isinstance(leaf, Revocation)]
+    found = [parse_ledger_entry(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
+    return [leaf for leaf in found if isinstance(leaf, RevocationEntry)]
 
 
 async def test_a_revoked_job_ends_and_its_worker_is_told_to_stop(running: Running) -> None:

@@ -15,7 +15,7 @@ import grpc.aio
 import pytest
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status, to_status
 from tests.support.cluster import files_in
@@ -56,7 +56,7 @@ async def test_a_job_from_submission_to_a_result_its_owner_can_check(
         assert done.state == "completed"
 
     outcome = await alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=job))
-    leaf = Leaf.parse(outcome.leaf)
+    leaf = ReleaseEntry.parse(outcome.leaf)
     assert (leaf.job_id, leaf.recipient, leaf.key_id, leaf.epoch) == (job, "worker", "k1", 1)
     assert leaf.evidence_sha256 == hashlib.sha256(evidence).hexdigest()
     assert leaf.recipient_sha256 == hashlib.sha256(enclave.recipient.public).hexdigest()

@@ -15,8 +15,8 @@ import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.telemetry import worker_digest
-from keyquorum_core.leaves.types import Telemetry as TelemetryLeaf
-from keyquorum_core.leaves.types import parse_leaf
+from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
+from keyquorum_core.leaves.types import parse_ledger_entry
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -54,7 +54,7 @@ async def test_batches_are_kept_told_to_the_ledger_and_read_by_the_owner(running
         assert await teller.tell(teller.batch(last=last)) is None
     assert await teller.tell(teller.made[1]) is None  # again: the answer got lost
     await running.server.outbox._some()
-    leaves = [parse_leaf(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
+    leaves = [parse_ledger_entry(leaf) for leaf in all_leaves(running.server.sequencer._ledger)]
     told = [leaf for leaf in leaves if isinstance(leaf, TelemetryLeaf)]
     assert [leaf.sequence for leaf in told] == [0, 1, 2]
     assert [leaf.last for leaf in told] == [False, False, True]

@@ -16,13 +16,13 @@ from keyquorum_core.derivation import Combiner, context
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_core.job.manifest import subject as subject_of
-from keyquorum_core.leaves.types import JobSubmitted, parse_leaf
+from keyquorum_core.leaves.types import JobSubmitted, parse_ledger_entry
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import KeyRequest, peek_request, sign_key_request
 from keyquorum_core.release.protocol import (
-    Answer,
-    Leaf,
+    CustodianAnswer,
     Receipt,
+    ReleaseEntry,
     open_share,
     open_window,
     verify_answer,
@@ -54,10 +54,10 @@ class Scene:
         subject = subject_of(manifest)
         derivation = context("key-1", 1, "job", subject)
         combiner = Combiner(quorum, derivation)
-        leaf = Leaf.parse(next(event.leaf for event in events if event.leaf))
+        leaf = ReleaseEntry.parse(next(event.leaf for event in events if event.leaf))
         for event in events:
             share = event.answer.share
-            answer = Answer(
+            answer = CustodianAnswer(
                 event.answer.custodian, share.key_id, share.epoch, share.window, share.sealed, share.signature
             )
             identity = self.committee.roster.custodian(answer.custodian).identity
@@ -101,7 +101,7 @@ async def test_owner_and_worker_derive_the_same_key(scene: Scene) -> None:
 
     record = await scene.running.server.releases.recorded(job)
     assert record is not None
-    leaf = Leaf.parse(record.leaf)
+    leaf = ReleaseEntry.parse(record.leaf)
     for each in record.receipts:
         identity = committee.roster.custodian(each.custodian).identity
         window = open_window(each.window_statement, identity, custodian=each.custodian, cluster="demo", now=leaf.time)
@@ -186,9 +186,9 @@ async def test_a_key_request_goes_through_the_ledger_to_its_owner_and_to_nobody_
         answers = Answers(binding, committee.roster, committee.quorum, keys.recipient, "owner", clock=time.time)
         async for event in scene.alice.keys.Derive(pb.DeriveRequest(request=envelope, request_id="r")):
             if event.leaf:
-                answers.take_leaf(event.leaf, event.leaf_proof)
+                answers.take_entry(event.leaf, event.leaf_proof)
             share = event.answer.share
-            answer = Answer(
+            answer = CustodianAnswer(
                 event.answer.custodian, share.key_id, share.epoch, share.window, share.sealed, share.signature
             )
             answers.take(answer, event.window_statement)
@@ -207,9 +207,9 @@ async def test_a_key_request_goes_through_the_ledger_to_its_owner_and_to_nobody_
             await caller.keys.Derive(pb.DeriveRequest(request=stolen)).read()
         assert from_rpc_error(caught.value, "coordinator").reason is reason
 
-    leaves = [parse_leaf(leaf) for leaf in all_leaves(scene.running.server.sequencer._ledger)]
+    leaves = [parse_ledger_entry(leaf) for leaf in all_leaves(scene.running.server.sequencer._ledger)]
     submitted = [leaf for leaf in leaves if isinstance(leaf, JobSubmitted)]
-    intents = [leaf.job_id for leaf in leaves if isinstance(leaf, Leaf)]
+    intents = [leaf.job_id for leaf in leaves if isinstance(leaf, ReleaseEntry)]
     assert len(submitted) == 3
     assert {leaf.job_id for leaf in submitted} == set(intents)
     assert {leaf.regions for leaf in submitted} == {()}

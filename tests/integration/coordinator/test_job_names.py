@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.jobs.queue import list_jobs, require_kept
+from keyquorum.jobs.queue import list_jobs, require_retained
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
@@ -123,7 +123,7 @@ async def test_a_submit_fails_if_an_older_coordinator_drops_its_name(owner, alic
     job = await submit(alice, owner)
     accepted = await alice.jobs.Get(pb.GetJobRequest(job_id=job))
     with pytest.raises(KeyquorumError, match="does not support names of jobs"):
-        require_kept(pb.SubmitRequest(sealed_name=seal_name("lost", owner.identity, job)), accepted)
+        require_retained(pb.SubmitRequest(sealed_name=seal_name("lost", owner.identity, job)), accepted)
 
 
 async def test_jobs_of_one_second_are_listed_newest_first_on_every_page(owner, alice):

@@ -19,17 +19,17 @@ from keyquorum_coordinator import migrations
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.outbox import find_request_ids
 from keyquorum_coordinator.ledger.restoring import recovery
-from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
+from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.restoring.newest_file import read_newest
-from keyquorum_coordinator.ledger.setup import open_log, restore_leaves
+from keyquorum_coordinator.ledger.setup import open_log, restore_entries
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_core.leaves.continuation import follow_continuation
+from keyquorum_core.leaves.continuation import follow_successor_ledger
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, open_checkpoint
 from keyquorum_core.ledger.notes import MAX_SIGNATURES, NoteSignature
 from keyquorum_core.ledger.replay import plan
@@ -130,7 +130,7 @@ async def test_without_copies_it_writes_nothing_until_an_auditor_has_one(scene: 
 
         jobs = Database(make_engine(scene.config.database_url))
         signed, added = await asyncio.to_thread(
-            restore_leaves, scene.config, str(tmp_path / "copy"), lambda leaves: find_request_ids(jobs, leaves)
+            restore_entries, scene.config, str(tmp_path / "copy"), lambda leaves: find_request_ids(jobs, leaves)
         )
         jobs.close()
         assert (signed.checkpoint, added) == (newest, newest.size - old)
@@ -199,7 +199,7 @@ async def test_a_continuation_releases_keys_again(scene: Scene, damage: str) -> 
     async with scene.coordinator() as running:
         await scene.release(running)
         first = all_leaves(running.server.sequencer._ledger)[0]
-        assert follow_continuation(first, seen).size == seen.size
+        assert follow_successor_ledger(first, seen).size == seen.size
 
 
 @pytest.mark.sampled(1)
@@ -264,12 +264,12 @@ async def test_one_custodian_cannot_stop_a_restore_with_a_full_note(
     liar = scene.committee.nodes["ch-1"].witness
     note = filled(open_checkpoint(liar.newest(liar.log), keys), "another")
     monkeypatch.setattr(liar, "newest", lambda _: note)
-    decide = Confirmation._decide
+    decide = NewestLogCheck._decide
 
-    async def with_all_answers(self: Confirmation, server: str) -> bool:
+    async def with_all_answers(self: NewestLogCheck, server: str) -> bool:
         return len(self._known) == len(scene.committee.ids) and await decide(self, server)
 
-    monkeypatch.setattr(Confirmation, "_decide", with_all_answers)
+    monkeypatch.setattr(NewestLogCheck, "_decide", with_all_answers)
     async with scene.coordinator() as running:
         await scene.release(running)
 
@@ -290,12 +290,12 @@ async def test_one_custodian_cannot_say_who_has_accepted_a_checkpoint(
     liar = scene.committee.nodes["ch-1"].witness
     note = bare(trust.open(liar.newest(liar.log))).with_signatures(*lines).encode()
     monkeypatch.setattr(liar, "newest", lambda _: note)
-    decide = Confirmation._decide
+    decide = NewestLogCheck._decide
 
-    async def with_all_answers(self: Confirmation, server: str) -> bool:
+    async def with_all_answers(self: NewestLogCheck, server: str) -> bool:
         return len(self._known) == len(scene.committee.ids) and await decide(self, server)
 
-    monkeypatch.setattr(Confirmation, "_decide", with_all_answers)
+    monkeypatch.setattr(NewestLogCheck, "_decide", with_all_answers)
     honest = set(scene.committee.ids) - {"ch-1"}
     async with scene.coordinator("behind") as running:
         assert set(running.server.confirmation.report().newest_by) == {f"demo/{name}" for name in honest}
@@ -310,7 +310,7 @@ async def test_one_custodian_cannot_fill_the_memory_with_copies(tmp_path: Path) 
     with closing(open_log(config)) as log:
         restoring = recovery.Recovery(log, lambda found: [None] * len(found))
         target = Mock(checkpoint=Mock(size=count, root=bytes(32)))
-        assert not await restoring.run(target, [recovery.Holder(liar, 0, count)])
+        assert not await restoring.run(target, [recovery.CopyHolder(liar, 0, count)])
     assert liar.ledger_copies.Read.call_count <= 65
 
 
@@ -333,7 +333,7 @@ async def test_one_custodian_cannot_hold_up_the_lost_leaves(
     liar.ledger_copies.Read.side_effect = slowly if lie == b"{}" else [ReadResponse(leaves=[lie] * 100)]
     honest.ledger_copies.Read.return_value = ReadResponse(leaves=leaves)
     monkeypatch.setattr(recovery, "_ANSWER_SECONDS", 0.2)
-    holders = [recovery.Holder(each, 0, 100) for each in (liar, honest)]
+    holders = [recovery.CopyHolder(each, 0, 100) for each in (liar, honest)]
     assert await recovery.Recovery(behind, lambda found: [None] * len(found)).run(whole.latest, holders)
     assert liar.ledger_copies.Read.call_count < 100
     whole.close()

@@ -35,7 +35,7 @@ from keyquorum_runtime.blocks import read_urls
 from keyquorum_runtime.blocks.layout import MAX_BODY
 from keyquorum_runtime.blocks.read_urls import ReadUrls
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
-from keyquorum_runtime.blocks.transfer import Transfer
+from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.retry import Backoff
@@ -60,7 +60,7 @@ def link(caller):
 
 
 def transfer(caller, waits=lambda error: None, patience=0, **options):
-    return Transfer(link(caller), HEADER, lambda: Backoff(patience), waits, **options)
+    return BlockTransfer(link(caller), HEADER, lambda: Backoff(patience), waits, **options)
 
 
 async def reason(call):

@@ -24,8 +24,8 @@ from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job import manifest
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.release.protocol import Answer, Leaf, open_share, open_window, verify_answer
-from keyquorum_custodian.ceremonies.make import Shared
+from keyquorum_core.release.protocol import CustodianAnswer, ReleaseEntry, open_share, open_window, verify_answer
+from keyquorum_custodian.ceremonies.make import ShareStepAnswer
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
 from keyquorum_custodian.server.sealed_node import open_sealed
 from keyquorum_custodian.server.serve import CustodianServer
@@ -95,7 +95,7 @@ async def test_requests_on_one_stream_are_each_answered_in_order(
     statement = (await stub.GetWindow(pb.GetWindowRequest(), timeout=5)).statement
     request = committee.owner_request()
     _, payload = manifest.open_manifest(request.manifest, committee.owner.identity.public)
-    leaf = Leaf.parse(request.leaf)
+    leaf = ReleaseEntry.parse(request.leaf)
     call = stub.Release()
     sent = [("good-1", request.leaf), ("bad", b"no leaf"), ("good-2", request.leaf), ("good-1", request.leaf)]
     for request_id, leaf_bytes in sent:
@@ -117,7 +117,7 @@ async def test_requests_on_one_stream_are_each_answered_in_order(
         ):
             statement = (await stub.GetWindow(pb.GetWindowRequest(), timeout=5)).statement
         window = open_window(statement, identity, custodian=NAME, cluster="demo", now=int(committee.clock()))
-        received = Answer(NAME, share.key_id, share.epoch, share.window, share.sealed, share.signature)
+        received = CustodianAnswer(NAME, share.key_id, share.epoch, share.window, share.sealed, share.signature)
         verify_answer(received, window, manifest.subject(payload), leaf.hash(), key_id="key-1", epoch=1)
         shares.append(open_share(received, committee.owner.recipient, leaf.hash(), committee.quorum))
     assert shares[0] == shares[1] == shares[2]
@@ -305,7 +305,7 @@ async def test_a_ceremony_runs_over_the_wire(committee: Committee, process: Cust
         keys += [node.ceremonies.propose(envelope).statement for node in others.values()]
         mine = await stub.Share(pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys), timeout=10)
         from_me = tuple(SealedPart(getattr(part, "from"), part.to, part.sealed) for part in mine.parts)
-        shared = [Shared(mine.header, from_me)]
+        shared = [ShareStepAnswer(mine.header, from_me)]
         shared += [node.ceremonies.share(plan.ceremony_id, keys) for node in others.values()]
         headers = [each.header for each in shared]
         for_me = addressed(shared, NAME)

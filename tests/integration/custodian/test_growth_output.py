@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.admin.inbox import custodians
-from keyquorum_coordinator.data.notices import Notices
+from keyquorum_coordinator.data.notices import NoticeRelay
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.outlook.ends import INVENTORY, REFERENCE_VALUES
@@ -35,7 +35,7 @@ def test_a_new_custodian_does_not_double_an_owner(old, new, shown):
         rows = [pb.Dependent(key_id="demo", epoch=1, owner=owner, files=files) for owner, files in counts.items()]
         return pb.ListDependentsResponse(dependents=rows)
 
-    notices = Notices(Mock(read=AsyncMock(return_value=[])), Mock())
+    notices = NoticeRelay(Mock(read=AsyncMock(return_value=[])), Mock())
     notices._ask_all = AsyncMock(return_value=({"jp-1": answer(new), "ch-1": answer(old)}, {}))
     assert {each.owner: each.files for each in asyncio.run(notices.dependents("demo"))} == shown
 

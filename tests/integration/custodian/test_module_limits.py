@@ -12,9 +12,9 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.rekey import reseal
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.store import open_keystore
 from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Destroy, Make, derived
@@ -57,9 +57,9 @@ def committee(tmp_path: Path, clock: Clock, module: LimitedModule) -> Iterator[C
     built.close()
 
 
-def change_lock(committee: Committee, module: LimitedModule, token: SoftToken, scheme: Scheme) -> None:
+def change_lock(committee: Committee, module: LimitedModule, token: SoftToken, scheme: SealingScheme) -> None:
     store = open_keystore(load_config(committee.directory(ME)), PASSPHRASE)
-    opened = Token.open(module.path, PIN, token.label)
+    opened = Pkcs11Token.open(module.path, PIN, token.label)
     try:
         reseal(store, TokenWrapping(opened, scheme))
     finally:
@@ -76,7 +76,7 @@ def seeds_in_module(committee: Committee) -> set[bytes]:
 
 @pytest.mark.parametrize("limit", [Limit.FULL, Limit.ONE_OBJECT_LEFT])
 def test_a_custodian_with_a_full_module_starts_serves_and_makes_room(committee, module, token, clock, limit) -> None:
-    change_lock(committee, module, token, Scheme.PKCS11_SEEDS)
+    change_lock(committee, module, token, SealingScheme.PKCS11_SEEDS)
     committee.generate(policy=KeyPolicy(retain_seconds=600))
     Make.rotate(committee, "key-1").activate()
     before, stored = derived(committee, 2), seeds_in_module(committee)
@@ -104,7 +104,7 @@ def test_a_custodian_with_a_full_module_starts_serves_and_makes_room(committee, 
 
 
 def test_a_failed_import_spares_other_keys_without_their_id(module, token) -> None:
-    opened = Token.open(module.path, PIN, token.label)
+    opened = Pkcs11Token.open(module.path, PIN, token.label)
     try:
         opened.put_seed(b"id", SEEDS, b"\x01" * 32)
         module.limit(Limit.ONE_OBJECT_LEFT)
@@ -117,7 +117,7 @@ def test_a_failed_import_spares_other_keys_without_their_id(module, token) -> No
 
 def test_a_module_with_the_limits_of_a_yubihsm_holds_seeds_but_does_not_rotate(committee, module, token) -> None:
     module.limit(*YUBIHSM)
-    change_lock(committee, module, token, Scheme.PKCS11_SEEDS)
+    change_lock(committee, module, token, SealingScheme.PKCS11_SEEDS)
     committee.generate()
     before = derived(committee, 1)
     with pytest.raises(StateError, match="cannot hash its keys"):
@@ -130,7 +130,7 @@ def test_a_module_with_the_limits_of_a_yubihsm_holds_seeds_but_does_not_rotate(c
 
 def test_the_scheme_pkcs11_needs_nothing_that_these_modules_lack(committee, module, token) -> None:
     module.limit(*YUBIHSM, Limit.NO_IMPORT)
-    change_lock(committee, module, token, Scheme.PKCS11)
+    change_lock(committee, module, token, SealingScheme.PKCS11)
     committee.generate()
     committee.close()
     module.limit(*Limit)
@@ -142,7 +142,7 @@ def test_the_scheme_pkcs11_needs_nothing_that_these_modules_lack(committee, modu
 def test_a_change_to_a_module_that_imports_no_keys_is_refused_without_any_seed(committee, module, token) -> None:
     module.limit(Limit.NO_IMPORT)
     with pytest.raises(UnavailableError, match="does not accept seeds"):
-        change_lock(committee, module, token, Scheme.PKCS11_SEEDS)
+        change_lock(committee, module, token, SealingScheme.PKCS11_SEEDS)
     assert committee.open(ME).keystore.token is None
 
 
@@ -163,7 +163,7 @@ def test_a_refused_init_leaves_no_key_in_the_module(tmp_path, module, token, sch
     )
     assert done.returncode != 0
     assert message in " ".join(done.stderr.split())
-    opened = Token.open(module.path, PIN, token.label)
+    opened = Pkcs11Token.open(module.path, PIN, token.label)
     try:
         assert opened.session.call(lambda session: list(session.get_objects())) == []
     finally:

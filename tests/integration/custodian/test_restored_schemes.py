@@ -16,9 +16,9 @@ from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.restore_state import RestoreState
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.backup_files import RECIPIENT_PURPOSE
 from keyquorum_custodian.trust.owners import load_operators
@@ -77,7 +77,11 @@ def test_to_officers_shares_which_are_handed_out_for_a_good_backup_only(committe
     assert command(committee, tmp_path, *asked)["custodian"] == ME
     words = [path.read_text().splitlines()[1] for path in sorted(officers.iterdir())]
     store = Keystore.open(committee.directory(ME) / "keystore.db", words[1:])
-    assert (store.scheme, store.seeds(store.epochs()[0]), RestoreState(store).restored) == (Scheme.SLIP39, seeds, True)
+    assert (store.scheme, store.seeds(store.epochs()[0]), RestoreState(store).restored) == (
+        SealingScheme.SLIP39,
+        seeds,
+        True,
+    )
     store.close()
 
 
@@ -127,12 +131,12 @@ def test_a_restore_that_fails_leaves_nothing_in_the_module(
     with pytest.raises(KeyquorumError):
         restore(
             io.BytesIO(backup), KEY, committee.directory(ME),
-            TokenWrapping(Token.open(MODULE, PIN, soft.label), Scheme.PKCS11_SEEDS),
+            TokenWrapping(Pkcs11Token.open(MODULE, PIN, soft.label), SealingScheme.PKCS11_SEEDS),
             load_operators(operators), operators.read_bytes(), now=int(committee.clock()),
             changes={"pkcs11_module": MODULE},
         )  # fmt: skip
     assert not committee.directory(ME).exists()
-    token = Token.open(MODULE, PIN, soft.label)
+    token = Pkcs11Token.open(MODULE, PIN, soft.label)
     assert token.session.call(lambda session: list(session.get_objects({}))) == []
     token.close()
 

@@ -10,19 +10,19 @@ import pytest
 from keyquorum.admin.inbox.completion import _asked_admins
 from keyquorum_core.backup.checks import BackupCheck
 from keyquorum_core.backup.file import BackupReader
-from keyquorum_core.backup.records import pack_leaves
+from keyquorum_core.backup.records import pack_entries
 from keyquorum_core.ceremony.plan import PLAN_TYPE, open_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.backup.records import forget_backups
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.copies import FILE, LeafCopies
-from keyquorum_custodian.server.calls.description import Description
+from keyquorum_custodian.ledger.copies import FILE, EntryCopies
+from keyquorum_custodian.server.calls.description import CustodianDescriber
 from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.custodian import PASSPHRASE, THREE, _make_custodian, equip
 from tests.support.data_sets import Scene
@@ -120,7 +120,7 @@ def test_two_return_with_one_approval_each_and_get_all_later_epochs(scene):
     vouch(committee)
     assert serving(committee) == set(committee.ids)
     for epoch in (2, 3):
-        Rebuild(committee, "key-1", epoch, ME, kind=Kind.REPLACE).restore()
+        Rebuild(committee, "key-1", epoch, ME, kind=CeremonyKind.REPLACE).restore()
     assert [row.epoch for row in scene.node.keystore.epochs()] == [1, 2, 3]
     assert not any(pending(committee, name) or committee.nodes[name].restore_state.unheard for name in committee.ids)
     assert not scene.node.changes.lost_before
@@ -294,17 +294,17 @@ def test_a_backup_brings_back_leaves_and_changes_and_a_new_log_must_have_them(sc
     listed(scene)
     log, old = committee.nodes[ME].witness.log, committee.ledger
     leaves, changes = list(old.tail(old.size).leaves), committee.nodes[ME].changes.leaves(0)
-    copies = LeafCopies(committee.directory(ME) / FILE)
+    copies = EntryCopies(committee.directory(ME) / FILE)
     copies.keep(log, 0, [*leaves, b"after the checkpoint"])
     copies.close()
     backups = back_up(committee)
     restore(committee, backups)
-    copies = LeafCopies(committee.directory(ME) / FILE)
+    copies = EntryCopies(committee.directory(ME) / FILE)
     assert copies.read(log, 0) == leaves
     copies.close()
     known = committee.nodes[ME].changes
-    assert (known.leaves(0), known.decided_count()) == (changes, len(changes))
-    assert known.content_of_leaf(Change.parse(changes[-1]).content_sha256) == old.contents[max(old.contents)]
+    assert (known.leaves(0), known.committed_count()) == (changes, len(changes))
+    assert known.content_of_entry(ChangeEntry.parse(changes[-1]).content_sha256) == old.contents[max(old.contents)]
 
     continue_log(committee, old.checkpoint().checkpoint, sorted(old.contents)[:-1])
     vouch(committee)
@@ -314,7 +314,7 @@ def test_a_backup_brings_back_leaves_and_changes_and_a_new_log_must_have_them(sc
     records = list(BackupReader(io.BytesIO(backups[ME])).records(restoring.KEY))
     at = next(number for number, record in enumerate(records) if record.kind == "change")
     cut = dataclasses.replace(records[-1], data=records[-1].data[:-1])
-    too_many = dataclasses.replace(records[-1], data=pack_leaves([*leaves, b"more"]))
+    too_many = dataclasses.replace(records[-1], data=pack_entries([*leaves, b"more"]))
     for spoilt, problem in (
         ([*records[: at + 1], *records[at + 2 :]], "without its content"),
         ([*records[:at], *records[at + 2 :]], "position of a change"),
@@ -342,7 +342,7 @@ def test_an_approved_replacement_covers_other_epochs_but_no_other_keys(scene):
             assert committee.roster.custodian("is-1").identity.fingerprint in "".join(shown)
         vouch(committee)
         enter(committee, *offers(committee))
-        first, second = (Rebuild(committee, "key-1", epoch, "is-1", kind=Kind.REPLACE) for epoch in (2, 3))
+        first, second = (Rebuild(committee, "key-1", epoch, "is-1", kind=CeremonyKind.REPLACE) for epoch in (2, 3))
         first.rosters = second.rosters = rosters
         refused(Reason.APPROVAL, first.propose_one, "is-1")
         approve(committee.nodes["is-1"], "replace")
@@ -355,7 +355,7 @@ def test_an_approved_replacement_covers_other_epochs_but_no_other_keys(scene):
 @pytest.mark.quick
 def test_the_description_names_what_the_newest_backup_lacks(scene):
     committee = scene.committee
-    description = Description(committee.nodes[ME])
+    description = CustodianDescriber(committee.nodes[ME])
     assert description.describe().HasField("backup")
     assert not description.describe().backup.made_at
     back_up(committee, ME)
@@ -367,9 +367,9 @@ def test_the_description_names_what_the_newest_backup_lacks(scene):
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("kind", [Kind.REPLACE, Kind.DESTROY])
+@pytest.mark.parametrize("kind", [CeremonyKind.REPLACE, CeremonyKind.DESTROY])
 def test_one_operator_orders_a_replacement_only_where_the_ledger_decides(scene, kind):
-    target = ME if kind is Kind.REPLACE else ""
+    target = ME if kind is CeremonyKind.REPLACE else ""
     plan = scene.committee.plan("key-1", 1, kind=kind, target=target, certificate="ab" * 32)
     olga = Identity.generate()
     order, operators = (
@@ -377,7 +377,7 @@ def test_one_operator_orders_a_replacement_only_where_the_ledger_decides(scene, 
         {"olga": olga.public, "per": Identity.generate().public},
     )
     refused(Reason.SIGNATURE_MISSING, open_plan, order, operators, 2)
-    if kind is Kind.REPLACE:
+    if kind is CeremonyKind.REPLACE:
         assert open_plan(order, operators, 2, by_ledger=True).signers == ("olga",)
     else:
         refused(Reason.SIGNATURE_MISSING, lambda: open_plan(order, operators, 2, by_ledger=True))

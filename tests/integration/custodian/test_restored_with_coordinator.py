@@ -13,7 +13,7 @@ from sqlalchemy import select
 
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.storage.database import CeremonyRow
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.ceremonies import with_coordinator
 from tests.support.bed.committee import found_committee
@@ -41,7 +41,7 @@ async def test_a_missing_testimony_is_told_approved_and_heard_later(tmp_path: Pa
         await scene.generate()
         backup, server = back_up(committee, ME), scene.running.server
         size = server.sequencer.latest.checkpoint.size
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         await look_until(scene, lambda: server.fanout.links["is-1"].ledger_size > size)
         node = await restore_custodian(scene, backup, without="no-1")  # the ledger stays closed until it is back
         approve_restore(node)
@@ -63,7 +63,7 @@ async def test_the_coordinator_orders_no_repair_for_new_keys(tmp_path: Path) -> 
     async with with_coordinator(committee, tmp_path / "coordinator") as scene:
         await scene.generate()
         backup = back_up(committee, ME)
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         node = await restore_custodian(scene, backup)
         approve_restore(node)
         await look_until(scene, lambda: not node.restore_state.restored)
@@ -71,14 +71,14 @@ async def test_the_coordinator_orders_no_repair_for_new_keys(tmp_path: Path) -> 
         assert ME in (await scene.epochs())[0].stale
         database = scene.running.server.database
         kinds = await database.read(lambda session: list(session.scalars(select(CeremonyRow.kind))))
-        assert sorted(kinds) == [Kind.GENERATE, Kind.ROTATE]
+        assert sorted(kinds) == [CeremonyKind.GENERATE, CeremonyKind.ROTATE]
 
 
 async def test_it_counts_for_nothing_until_proved_and_a_destroyed_epoch_is_destroyed_there_too(tmp_path: Path) -> None:
     committee = found_committee(tmp_path / "custodians")
     async with with_coordinator(committee, tmp_path / "coordinator") as scene:
         await scene.generate()
-        await scene.run(await scene.plan(Kind.ROTATE))
+        await scene.run(await scene.plan(CeremonyKind.ROTATE))
         backup = back_up(committee, ME)
         assert (await _destroy(scene, 1))[-1].note.endswith("3 receipts; backups still contain them: ch-1 (1)")
 

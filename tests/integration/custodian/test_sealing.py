@@ -16,7 +16,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.release.protocol import Answer, Leaf, open_share
+from keyquorum_core.release.protocol import CustodianAnswer, ReleaseEntry, open_share
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.locked import SealedKeystore
 from keyquorum_custodian.keystore.store import Keystore, open_keystore
@@ -266,8 +266,8 @@ async def test_a_process_with_its_seeds_in_a_token_is_unsealed_by_the_pin_and_se
             (answer,) = [each async for each in call]
         assert answer.WhichOneof("outcome") == "share", answer.refusal
         share = answer.share
-        received = Answer(name, share.key_id, share.epoch, share.window, share.sealed, share.signature)
-        leaf = Leaf.parse(request.leaf).hash()
+        received = CustodianAnswer(name, share.key_id, share.epoch, share.window, share.sealed, share.signature)
+        leaf = ReleaseEntry.parse(request.leaf).hash()
         mine = open_share(received, committee.owner.recipient, leaf, committee.quorum).contributions
         theirs = open_share(peer.gate.release(request), committee.owner.recipient, leaf, committee.quorum).contributions
         common = mine.keys() & theirs.keys()

@@ -8,9 +8,9 @@ import pytest
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_custodian.cli.sealing import change_lock
 from keyquorum_custodian.keystore.rekey import reseal
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 from keyquorum_custodian.keystore.store import Keystore
 from tests.support.bed.committee import found_committee
@@ -24,7 +24,7 @@ ME, SEEDS = "ch-1", "keyquorum seed ch-1"
 
 @pytest.fixture
 def token():
-    with closing(Token.open(MODULE, PIN, a_token().label)) as opened:
+    with closing(Pkcs11Token.open(MODULE, PIN, a_token().label)) as opened:
         yield opened
 
 
@@ -63,7 +63,7 @@ def fail_to_move(committee, token):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(TokenSeeds, "require_stored", disconnect)
         with pytest.raises(UnavailableError):
-            lock_with(committee, token, Scheme.PKCS11_SEEDS)
+            lock_with(committee, token, SealingScheme.PKCS11_SEEDS)
     assert len(token.seeds(SEEDS)) == 4
 
 
@@ -73,7 +73,7 @@ def interrupt_commit(patch):
 
     def interrupted(store):
         commit(store)
-        if store.scheme is not Scheme.PASSPHRASE:
+        if store.scheme is not SealingScheme.PASSPHRASE:
             patch.setattr(Keystore, "_commit", commit)
             raise KeyboardInterrupt
 
@@ -81,7 +81,7 @@ def interrupt_commit(patch):
 
 
 def test_a_receipt_is_true_although_the_module_has_ended_the_login(committee, token):
-    lock_with(committee, token, Scheme.PKCS11_SEEDS)
+    lock_with(committee, token, SealingScheme.PKCS11_SEEDS)
     token = restart_with_pin(committee)
     destroy = Destroy(committee, "key-1", 1).approve()
     assert token.session.call(lambda session: ctypes.CDLL(MODULE).C_Logout(ctypes.c_ulong(session.handle))) == 0
@@ -91,7 +91,7 @@ def test_a_receipt_is_true_although_the_module_has_ended_the_login(committee, to
 
 
 def test_the_next_start_destroys_the_seeds_of_a_failed_move(committee, token):
-    lock_with(committee, token, Scheme.PKCS11)
+    lock_with(committee, token, SealingScheme.PKCS11)
     fail_to_move(committee, token)
     token = restart_with_pin(committee)
     Destroy(committee, "key-1", 1).approve().erase()
@@ -99,7 +99,7 @@ def test_the_next_start_destroys_the_seeds_of_a_failed_move(committee, token):
     derived(committee, 2)
 
 
-@pytest.mark.parametrize(("scheme", "left"), [(Scheme.PKCS11, 0), (Scheme.PKCS11_SEEDS, 2)])
+@pytest.mark.parametrize(("scheme", "left"), [(SealingScheme.PKCS11, 0), (SealingScheme.PKCS11_SEEDS, 2)])
 def test_a_custodian_without_a_login_warns_of_the_seeds_of_a_failed_move(committee, token, scheme, left):
     fail_to_move(committee, token)
     Destroy(committee, "key-1", 1).approve().erase()
@@ -113,7 +113,7 @@ def test_an_interrupted_move_keeps_the_seeds(committee, token, monkeypatch):
     before = derived(committee, 2)
     interrupt_commit(monkeypatch)
     with pytest.raises(KeyboardInterrupt):
-        lock_with(committee, token, Scheme.PKCS11_SEEDS)
+        lock_with(committee, token, SealingScheme.PKCS11_SEEDS)
     token.close()
     restart_with_pin(committee)
     assert derived(committee, 2) == before
@@ -136,7 +136,7 @@ def test_a_clean_up_under_another_name_of_the_token_keeps_the_seeds(committee, t
     with monkeypatch.context() as patch:
         patch.setattr(token.session, "serial", "group")
         patch.setattr("keyquorum_custodian.keystore.sealing.token_session._serial", lambda _: "group")
-        lock_with(committee, token, Scheme.PKCS11_SEEDS)
+        lock_with(committee, token, SealingScheme.PKCS11_SEEDS)
     with pytest.raises(StateError):
-        lock_with(committee, token, Scheme.PKCS11)
+        lock_with(committee, token, SealingScheme.PKCS11)
     assert len(token.seeds(SEEDS)) == 4

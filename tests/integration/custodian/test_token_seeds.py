@@ -12,15 +12,15 @@ from keyquorum.data.key_requests import make_request
 from keyquorum.data.sealed.sealing import describe
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.release.protocol import Leaf, open_share, share_info
+from keyquorum_core.release.protocol import ReleaseEntry, open_share, share_info
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.rekey import reseal
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import PassphraseWrapping, TokenWrapping
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 from keyquorum_custodian.keystore.store import Keystore, open_keystore
-from keyquorum_custodian.metrics import Metrics
+from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.server.calls.release_stream import Answering
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived, leave_behind
 from tests.support.custodian import THREE, Committee
@@ -65,7 +65,10 @@ def test_generate_release_rotate_repair_and_destroy_with_seeds_in_the_token(comm
     request = committee.owner_request()
     opened = {
         name: open_share(
-            node.gate.release(request), committee.owner.recipient, Leaf.parse(request.leaf).hash(), committee.quorum
+            node.gate.release(request),
+            committee.owner.recipient,
+            ReleaseEntry.parse(request.leaf).hash(),
+            committee.quorum,
         )
         for name, node in committee.nodes.items()
     }
@@ -126,7 +129,7 @@ def test_a_ceremony_that_dies_or_ends_leaves_nothing_in_the_token(committee: Com
     _, status = os.waitpid(child, 0)
     assert os.WIFSIGNALED(status)
     assert os.WTERMSIG(status) == signal.SIGKILL
-    opened = Token.open(MODULE, PIN, token.label)
+    opened = Pkcs11Token.open(MODULE, PIN, token.label)
     assert len(opened.seeds(f"keyquorum seed {ME}")) == 4
     opened.close()
     committee.open_all()
@@ -179,7 +182,7 @@ def test_a_token_that_does_not_hash_its_keys_serves_and_is_repaired_instead_of_r
     def refuse(*arguments: object) -> bytes:
         raise UnavailableError(Reason.UNSUPPORTED, "the token does not hash its keys")
 
-    monkeypatch.setattr(Token, "digest", refuse)
+    monkeypatch.setattr(Pkcs11Token, "digest", refuse)
     committee.open_all()  # by check values
     derived(committee, 1)
     committee.generate("key-2")
@@ -198,7 +201,7 @@ def test_seeds_in_a_token_do_not_follow_to_another_scheme(committee: Committee, 
     error = refusal(Reason.STATE, reseal, store, PassphraseWrapping("new", 1, 8 << 10))
     assert "cannot be exported" in error.message
     assert store.token is not None
-    reseal(store, TokenWrapping(store.token, Scheme.PKCS11_SEEDS))  # a new key for the same seeds
+    reseal(store, TokenWrapping(store.token, SealingScheme.PKCS11_SEEDS))  # a new key for the same seeds
     store.close()
     committee.open_all()
     derived(committee, 1)
@@ -207,9 +210,11 @@ def test_seeds_in_a_token_do_not_follow_to_another_scheme(committee: Committee, 
 def test_seeds_in_a_token_give_the_contributions_to_slots(committee: Committee) -> None:
     asked, recipient = slot_request(committee, 3), committee.owner.recipient
     node, request = committee.open_all()[ME], logged(committee, asked)
-    answer = asyncio.run(Answering(node, Metrics(ME, "CH")).answer_with_token(committee.message(ME, request)))
+    answer = asyncio.run(Answering(node, CustodianMetrics(ME, "CH")).answer_with_token(committee.message(ME, request)))
     assert answer.HasField("share"), answer.refusal
-    share = recipient.open(answer.share.sealed, share_info(Leaf.parse(request.leaf).hash(), ME, recipient.public))
+    share = recipient.open(
+        answer.share.sealed, share_info(ReleaseEntry.parse(request.leaf).hash(), ME, recipient.public)
+    )
     rows = [node.epochs.active("key-1", 1).contributions(each) for each in asked.scope.contexts(1, asked.slot_ids())]
     assert share == b"".join(row[index] for index in sorted(rows[0]) for row in rows)
 
@@ -222,6 +227,6 @@ def test_seeds_in_a_token_give_the_same_sealing_key_and_open_a_data_set(committe
     asked = make_request(owner, owner.recipient, key_id="key-1", epoch=1, now=clock.now, **about)
     message = committee.message(ME, key_request(committee, asked, owner))
     message.data.add(header=header.encoded)
-    answer = asyncio.run(Answering(committee.nodes[ME], Metrics(ME, "CH")).answer_with_token(message))
+    answer = asyncio.run(Answering(committee.nodes[ME], CustodianMetrics(ME, "CH")).answer_with_token(message))
     assert answer.HasField("share"), answer.refusal
     assert not committee.nodes[ME].epochs.active("key-1", 1).sealing_keys

@@ -12,15 +12,15 @@ from keyquorum_coordinator.cli.init import initialise as initialise_coordinator
 from keyquorum_coordinator.config import CoordinatorConfig, load_config
 from keyquorum_coordinator.server import lock_folder
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian import config as custodian
 from keyquorum_custodian.cli import unattended
 from keyquorum_custodian.enrolment import initialise
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_runtime.joining.member import make_request
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.tls.pairs import DAY
 from tests.support import forked
 from tests.support.outside.postgres import postgres
@@ -42,9 +42,9 @@ def start(folder, address, *more):
 def test_a_coordinator_takes_a_new_address_until_its_first_roster(tmp_path):
     folder = tmp_path / "data"
     assert "cannot reach" in start(folder, "HOST:7443").stderr
-    first = Link.parse(start(folder, "main.default.svc:7443", "--update").stdout)
+    first = BoardLink.parse(start(folder, "main.default.svc:7443", "--update").stdout)
     assert "EXISTS" in start(folder, "192.0.2.1:7443").stderr
-    second = Link.parse(start(folder, "192.0.2.1:7443", "--update").stdout)
+    second = BoardLink.parse(start(folder, "192.0.2.1:7443", "--update").stdout)
     assert (second.address, second.pin) == ("192.0.2.1:7444", first.pin)
     assert JoiningStore(folder).request.text("log_url") == "http://192.0.2.1:7480"
     (folder / "roster.json").write_text("{}")
@@ -92,7 +92,7 @@ def test_coordinators_share_a_folder_only_with_each_other(tmp_path):
 
 
 def test_a_custodian_takes_new_values(tmp_path):
-    folder, link = tmp_path / "data", Link("127.0.0.1:1", "demo", bytes(16), bytes(20))
+    folder, link = tmp_path / "data", BoardLink("127.0.0.1:1", "demo", bytes(16), bytes(20))
     new = custodian.CustodianConfig(folder, "ch-1", "CH", "demo", "0.0.0.0:7443", "127.0.0.1:0", "")
     initialise(new, PASSPHRASE, now=1_800_000_000, address="192.0.2.1:7443", opslimit=1, memlimit=8 << 20)
     make_request(folder, link, "custodian", "ch-1", {"card": (folder / "card.json").read_bytes()})
@@ -117,7 +117,7 @@ def test_a_first_start_never_repeats_a_refused_pin(tmp_path, monkeypatch):
         tried.append(pin)
         raise RefusedError(Reason.PASSPHRASE, "wrong PIN")
 
-    monkeypatch.setattr(Token, "open", refuse)
+    monkeypatch.setattr(Pkcs11Token, "open", refuse)
     new = custodian.CustodianConfig(tmp_path / "data", "ch-1", "CH", "demo", "", "", "", pkcs11_module="/lib/module.so")
     for pin in ("999999", "999999", "123456", "999999"):
         with pytest.raises(RefusedError):
@@ -133,6 +133,6 @@ def test_a_worker_that_cannot_keep_its_renewed_certificate_is_reported(tmp_path)
     reported = []
     for _ in range(2):  # a new pod with the same Secret, two days later
         now += 2 * DAY if reported else 250 * DAY
-        callers.renew(Peer(cluster="demo", role="worker", name="gpu-1", certificate=issued))
+        callers.renew(AuthenticatedPeer(cluster="demo", role="worker", name="gpu-1", certificate=issued))
         reported.append(len(callers.ending()[1:]))  # the first entry is the authority
     assert reported == [0, 1]

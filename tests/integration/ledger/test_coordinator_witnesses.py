@@ -14,12 +14,12 @@ import pytest
 
 from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, parse_log_keys
 from keyquorum_coordinator.ledger.witnessing import round as rounds
-from keyquorum_core.leaves.types import Alarm, parse_leaf
+from keyquorum_core.leaves.types import AlarmEntry, parse_ledger_entry
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster_entries import IndependentWitness
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Tail
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -71,7 +71,7 @@ def trust(committee: Committee) -> LogTrust:
 async def test_a_release_is_logged_shown_to_all_and_cosigned_by_a_quorum(scene: CeremonyScene) -> None:
     events = await release(scene)
     assert outcomes(events) == ALL
-    leaf = Leaf.parse(events[0].leaf)
+    leaf = ReleaseEntry.parse(events[0].leaf)
     proof = TlogProof.parse(events[0].leaf_proof)
     proof.verify(leaf.hash(), scene.committee.log.keys)
     assert events[0].leaf in await leaves_of(scene)
@@ -159,10 +159,10 @@ async def test_an_alarm_stops_one_custodian_and_comes_to_be_in_the_ledger(scene:
 
     async def logged() -> bool:
         scene.running.server.witnesses.poke()
-        return any(isinstance(parse_leaf(leaf), Alarm) for leaf in await leaves_of(scene))
+        return any(isinstance(parse_ledger_entry(leaf), AlarmEntry) for leaf in await leaves_of(scene))
 
     await until(logged)
-    (alarm,) = [leaf for leaf in map(parse_leaf, await leaves_of(scene)) if isinstance(leaf, Alarm)]
+    (alarm,) = [leaf for leaf in map(parse_ledger_entry, await leaves_of(scene)) if isinstance(leaf, AlarmEntry)]
     assert (alarm.alarm, alarm.seat) == ("fork", "custodian/no-1")
     assert alarm.evidence_sha256 == witness.open_alarms[0].evidence.hex()
     witness.clear(1, "a test")
@@ -171,7 +171,7 @@ async def test_an_alarm_stops_one_custodian_and_comes_to_be_in_the_ledger(scene:
         return outcomes(await release(scene)) == ALL
 
     await until(back)
-    alarms = [leaf for leaf in map(parse_leaf, await leaves_of(scene)) if isinstance(leaf, Alarm)]
+    alarms = [leaf for leaf in map(parse_ledger_entry, await leaves_of(scene)) if isinstance(leaf, AlarmEntry)]
     assert len(alarms) == 1, "each alarm once"
 
 
@@ -336,7 +336,7 @@ async def test_a_slow_custodian_delays_no_proof_and_its_cosignature_still_counts
 
     await release(scene)
     await until_cosigned(b"first", set(ALL))
-    answered, late = rounds.Round.answered, []
+    answered, late = rounds.CosigningRound.answered, []
 
     def hold(asked, custodian, *answer):
         if custodian == "no-1":
@@ -345,12 +345,12 @@ async def test_a_slow_custodian_delays_no_proof_and_its_cosignature_still_counts
             answered(asked, custodian, *answer)
 
     monkeypatch.setattr(rounds, "_ROUND_SECONDS", 600)
-    monkeypatch.setattr(rounds.Round, "answered", hold)
+    monkeypatch.setattr(rounds.CosigningRound, "answered", hold)
     await until_cosigned(b"second", {"ch-1", "is-1"})
     await until_cosigned(b"third", {"ch-1", "is-1"})
 
     monkeypatch.setattr(scene.running.server.witnesses, "_round", AsyncMock(return_value=True))
-    monkeypatch.setattr(rounds.Round, "answered", answered)
+    monkeypatch.setattr(rounds.CosigningRound, "answered", answered)
     for each in reversed(late):
         answered(*each)
     await until_cosigned(b"third", set(ALL))
@@ -384,9 +384,9 @@ async def test_the_same_request_over_two_streams_is_answered_over_both(tmp_path:
 
 
 async def test_new_operators_that_a_custodian_announces_are_in_the_ledger_once(scene: CeremonyScene) -> None:
-    async def logged() -> list[Alarm]:
-        leaves = [parse_leaf(leaf) for leaf in await leaves_of(scene)]
-        return [leaf for leaf in leaves if isinstance(leaf, Alarm) and leaf.alarm == "new-operators"]
+    async def logged() -> list[AlarmEntry]:
+        leaves = [parse_ledger_entry(leaf) for leaf in await leaves_of(scene)]
+        return [leaf for leaf in leaves if isinstance(leaf, AlarmEntry) and leaf.alarm == "new-operators"]
 
     async def some() -> bool:
         return bool(await logged())

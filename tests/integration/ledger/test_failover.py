@@ -11,7 +11,7 @@ import pytest
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.bed.cluster import next_roster, running_cluster, scene
 from tests.support.bed.committee import found_committee
@@ -117,7 +117,7 @@ async def test_a_later_roster_lets_no_custodian_report_old_changes(scene):
     assert await settled(scene, withdrawal(scene.committee, ends=(GRANT,)))
     content = b"invented"
     sha256 = hashlib.sha256(content).hexdigest()
-    future = Change(kind="any", topic_sha256="0" * 64, content_sha256=sha256, time=1 << 36).to_bytes()
+    future = ChangeEntry(kind="any", topic_sha256="0" * 64, content_sha256=sha256, time=1 << 36).to_bytes()
 
     def report(answer):
         leaves = [future][calls[-1].requests[0].first :]

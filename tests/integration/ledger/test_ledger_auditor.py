@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.admin.audit.events import Event
+from keyquorum.admin.audit.events import MonitorEvent
 from keyquorum.admin.audit.watch import Monitor, Watching
 from keyquorum.admin.audit.watch_state import WatchState
 from keyquorum.cluster.ledger.export import export
 from keyquorum.cluster.ledger.http import HttpSource
-from keyquorum.cluster.ledger.proving import LoggedLeaf, prove
+from keyquorum.cluster.ledger.proving import LoggedEntry, prove
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_coordinator.ledger.http import LedgerReader
@@ -74,7 +74,7 @@ async def test_a_log_is_read_only_as_far_as_it_was_cosigned(running: Running) ->
 async def test_a_monitor_follows_a_log_that_grows_under_it(running: Running, tmp_path: Path) -> None:
     await running.cosign()
     state = WatchState(tmp_path / "state", tmp_path / "evidence")
-    events: list[Event] = []
+    events: list[MonitorEvent] = []
     for first in range(300, 900, 60):
         monitor = Monitor(running.source, lambda: running.trust, state, Watching())
         await asyncio.gather(monitor.round(events.append), running.grow(first, first + 60))
@@ -96,6 +96,6 @@ async def test_a_copy_of_it_verifies_and_proves_offline(running: Running, tmp_pa
 
     done = await verify_log(copy, running.trust, leaves=note)
     assert len(places) == done.size == 700
-    wanted = [LoggedLeaf(places[leaf(n)], leaf(n)) for n in (0, 299, 300, 699)]
+    wanted = [LoggedEntry(places[leaf(n)], leaf(n)) for n in (0, 299, 300, 699)]
     proven = [each async for each, _ in prove(copy, done.latest.checkpoint, wanted)]
     assert proven == wanted

@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from keyquorum_coordinator.ledger.http import LedgerReader
-from keyquorum_coordinator.ledger.log import Log
+from keyquorum_coordinator.ledger.log import TransparencyLog
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
@@ -30,7 +30,7 @@ IMMUTABLE = "public, max-age=31536000, immutable"
 
 
 class Served:
-    def __init__(self, log: Log, sequencer: Sequencer, client: httpx.AsyncClient) -> None:
+    def __init__(self, log: TransparencyLog, sequencer: Sequencer, client: httpx.AsyncClient) -> None:
         self.log = log
         self.sequencer = sequencer
         self.client = client

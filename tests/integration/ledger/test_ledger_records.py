@@ -25,16 +25,16 @@ from keyquorum_core.job.manifest import MANIFEST_TYPE
 from keyquorum_core.leaves.types import (
     NOTHING,
     Ceremony,
-    Change,
+    ChangeEntry,
     JobDenied,
     JobSubmitted,
-    LedgerLeaf,
-    Result,
-    RosterInUse,
-    parse_leaf,
+    LedgerEntry,
+    ResultEntry,
+    RosterInUseEntry,
+    parse_ledger_entry,
 )
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee
 from tests.support.fakes.fake_custodian import FakeCommittee
@@ -54,13 +54,13 @@ class Scene:
         self.worker = running.caller("worker", "w1")
         self.operator = running.caller("operator", "root")
 
-    async def leaves(self, count: int = 0) -> list[LedgerLeaf | Leaf]:
+    async def leaves(self, count: int = 0) -> list[LedgerEntry | ReleaseEntry]:
         """All leaves of the ledger except changes, once there are ``count`` and nothing waits in the outbox."""
         server = self.running.server
         for _ in range(500):
             waiting = await server.database.read(lambda s: s.scalar(select(func.count()).select_from(OutboxRow)))
-            leaves = [parse_leaf(leaf) for leaf in all_leaves(server.sequencer._ledger)]
-            records = [leaf for leaf in leaves if not isinstance(leaf, Change)]
+            leaves = [parse_ledger_entry(leaf) for leaf in all_leaves(server.sequencer._ledger)]
+            records = [leaf for leaf in leaves if not isinstance(leaf, ChangeEntry)]
             if not waiting and len(records) >= count:
                 break
             await asyncio.sleep(0.01)
@@ -85,11 +85,11 @@ def sha256(data: bytes) -> str:
 
 async def test_the_roster_in_use_is_told_once(scene: Scene) -> None:
     roster = scene.running.committee.roster
-    (leaf,) = await scene.of(RosterInUse)
+    (leaf,) = await scene.of(RosterInUseEntry)
     assert (leaf.roster_sha256, leaf.roster_version, leaf.custodians) == (roster.digest, 1, 5)
     await scene.running.server.stop(0)
     again = await Running.again(scene.running.config, scene.running.committee)
-    assert [leaf] == await Scene(again).of(RosterInUse)
+    assert [leaf] == await Scene(again).of(RosterInUseEntry)
     scene.running.server = again.server
     scene.running.callers += again.callers
 
@@ -97,7 +97,7 @@ async def test_the_roster_in_use_is_told_once(scene: Scene) -> None:
 async def test_a_job_is_in_the_ledger_before_its_owner_hears_that_it_was_taken(scene: Scene) -> None:
     job, manifest = scene.owner.manifest()
     await scene.alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
-    at_once = [parse_leaf(leaf) for leaf in all_leaves(scene.running.server.sequencer._ledger)]
+    at_once = [parse_ledger_entry(leaf) for leaf in all_leaves(scene.running.server.sequencer._ledger)]
     (leaf,) = [leaf for leaf in at_once if isinstance(leaf, JobSubmitted)]
     payload = peek_payload(manifest, MANIFEST_TYPE, "manifest")
     assert (leaf.job_id, leaf.manifest_sha256, leaf.key_id, leaf.epoch) == (job, sha256(payload), "k1", 1)
@@ -138,11 +138,11 @@ async def test_what_a_killed_coordinator_left_in_the_outbox_comes_into_the_ledge
     job, manifest = scene.owner.manifest()
     await scene.alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
     await scene.alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
-    assert not any(isinstance(parse_leaf(leaf), Result) for leaf in all_leaves(server.sequencer._ledger))
+    assert not any(isinstance(parse_ledger_entry(leaf), ResultEntry) for leaf in all_leaves(server.sequencer._ledger))
     await server.stop(0)
     again = await Running.again(scene.running.config, scene.running.committee)
     scene.running.server = again.server
-    (leaf,) = await Scene(again).of(Result, 3)
+    (leaf,) = await Scene(again).of(ResultEntry, 3)
     assert (leaf.job_id, leaf.outcome, leaf.reason) == (job, "cancelled", "CANCELLED")
     scene.running.callers += again.callers
 
@@ -170,7 +170,7 @@ async def test_a_custodians_refusal_is_told_with_the_release_that_it_refused(sce
     with contextlib.suppress(grpc.aio.AioRpcError):  # two shares are no quorum
         await scene.alice.open(job)
     denials = {leaf.seat: leaf for leaf in await scene.of(JobDenied, 5)}
-    (intent,) = await scene.of(Leaf)
+    (intent,) = await scene.of(ReleaseEntry)
     assert sorted(denials) == ["custodian/ch-1", "custodian/de-1"]
     assert {leaf.intent_sha256 for leaf in denials.values()} == {intent.hash().hex()}
     assert {leaf.job_id for leaf in denials.values()} == {job}
@@ -205,17 +205,17 @@ async def _run(scene: Scene, outcome: str = "completed") -> tuple[str, bytes, by
 
 async def test_a_result_is_told_by_digests(scene: Scene) -> None:
     job, evidence, statement = await _run(scene)
-    (leaf,) = await scene.of(Result, 3)
+    (leaf,) = await scene.of(ResultEntry, 3)
     assert (leaf.job_id, leaf.outcome, leaf.reason, leaf.development) == (job, "completed", "", True)
     assert (leaf.statement_sha256, leaf.evidence_sha256) == (sha256(statement), sha256(evidence))
     assert (leaf.result_sha256, leaf.log_sha256) == (sha256(b"sealed result"), sha256(b"sealed log"))
     await scene.worker.workers.Complete(pb.CompleteRequest(job_id=job, statement=statement))  # the same again
-    assert len(await scene.of(Result)) == 1
+    assert len(await scene.of(ResultEntry)) == 1
 
 
 async def test_a_job_that_failed_is_told_with_its_reason(scene: Scene) -> None:
     _, _, statement = await _run(scene, "failed")
-    (leaf,) = await scene.of(Result, 3)
+    (leaf,) = await scene.of(ResultEntry, 3)
     assert (leaf.outcome, leaf.reason, leaf.statement_sha256) == ("failed", "JOB_FAILED", sha256(statement))
 
 

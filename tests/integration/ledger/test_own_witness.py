@@ -19,7 +19,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.add_checkpoint import AddCheckpoint
 from keyquorum_core.ledger.cosignatures import witnessed
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint, origin_digest
-from keyquorum_core.ledger.notes import Note, parse_note, parse_signature_lines
+from keyquorum_core.ledger.notes import SignedNote, parse_note, parse_signature_lines
 from keyquorum_core.ledger.witness_keys import WitnessKeys
 from tests.support.ledger import MemoryLog
 
@@ -56,10 +56,10 @@ def opened(folder: Path, *logs: MemoryLog) -> Iterator[OwnWitness]:
 def ask(witness: OwnWitness, log: MemoryLog, old: int, size: int = -1) -> None:
     signed = log.checkpoint(size)
     lines = witness.cosign(old, log.consistency(old, signed.checkpoint.size), signed.encode())
-    assert vouches(signed, Note(signed.note.text, tuple(lines)), witness.witness_key)
+    assert vouches(signed, SignedNote(signed.note.text, tuple(lines)), witness.witness_key)
 
 
-def vouches(signed: SignedCheckpoint, note: Note, keys: WitnessKeys) -> bool:
+def vouches(signed: SignedCheckpoint, note: SignedNote, keys: WitnessKeys) -> bool:
     return bool(witnessed(note, signed.checkpoint, {NAME: keys.pair}, now=NOW, oldest=NOW).current)
 
 
@@ -119,9 +119,9 @@ def test_a_log_with_one_key_will_do(folder: Path, log: MemoryLog) -> None:
     keys = (log.signer.keys.ed25519,)
     with open_witness(folder, SECRET, [keys], clock) as witness:
         signed = log.checkpoint()
-        alone = Note(signed.note.text, signed.note.signatures[:1])
+        alone = SignedNote(signed.note.text, signed.note.signatures[:1])
         assert len(witness.cosign(0, (), alone.encode())) == 2
-        assert reason(witness.cosign, 5, (), Note(alone.text, signed.note.signatures[1:]).encode()) is (
+        assert reason(witness.cosign, 5, (), SignedNote(alone.text, signed.note.signatures[1:]).encode()) is (
             Reason.SIGNATURE_MISSING
         )
 
@@ -148,7 +148,7 @@ def test_the_command_serves_it_over_http(tmp_path: Path, log: MemoryLog) -> None
                 assert client.get(path).status_code == 404
                 answer = client.post("/add-checkpoint", content=body)
                 assert answer.status_code == 200
-                seen = Note(signed.note.text, parse_signature_lines(answer.content))
+                seen = SignedNote(signed.note.text, parse_signature_lines(answer.content))
                 assert {line.key_id for line in seen.signatures} == {key.key_id for key in keys.pair}
                 assert client.post("/add-checkpoint", content=body).text == "5\n"
                 shown = parse_note(client.get(path).content)

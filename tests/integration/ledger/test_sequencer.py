@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.ledger.log import Entry, Log
+from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import check_log_key, create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
@@ -39,7 +39,7 @@ from tests.support.scenes.ledger_log import (
 pytestmark = pytest.mark.slow
 
 
-def seal_all(log: Log) -> None:
+def seal_all(log: TransparencyLog) -> None:
     while log.seal():
         pass
 
@@ -80,7 +80,7 @@ async def test_a_batch_window_waits_for_more(tmp_path: Path) -> None:
     batches: list[int] = []
     sequencer = Sequencer(log, batch_window=lambda: 0.2, on_batch=lambda count, seconds: batches.append(count))
 
-    async def late(number: int) -> Entry:
+    async def late(number: int) -> LogPosition:
         await asyncio.sleep(0.01 * number)
         return await sequencer.append(leaf(number), b"%d" % number)
 
@@ -98,7 +98,7 @@ async def test_the_same_request_again_has_the_same_place_and_another_leaf_is_ref
         sequencer.append(leaf(3), b"a"),
         return_exceptions=True,
     )
-    assert [entry.index for entry in both[:3] if isinstance(entry, Entry)] == [1, 1, 0]
+    assert [entry.index for entry in both[:3] if isinstance(entry, LogPosition)] == [1, 1, 0]
     refused = both[3]
     assert isinstance(refused, StateError)
     assert refused.reason is Reason.EXISTS
@@ -215,10 +215,10 @@ def test_the_proof_across_the_last_two_batches_needs_no_store(tmp_path: Path) ->
         sizes.append(log.size)
         if len(sizes) > 3:
             old, new = sizes[-3], sizes[-1]
-            proof = log.kept_consistency(old, new)
+            proof = log.retained_consistency(old, new)
             assert proof is not None
             verify_consistency(old, log.root(old), new, log.root(new), proof)
-    assert log.kept_consistency(sizes[-4], sizes[-1]) is None
+    assert log.retained_consistency(sizes[-4], sizes[-1]) is None
     log.close()
 
 
@@ -519,7 +519,7 @@ def test_two_sequencers_at_once_write_one_log(tmp_path: Path) -> None:
                     raise
         raise busy()
 
-    def work(log: Log, numbers: range) -> None:
+    def work(log: TransparencyLog, numbers: range) -> None:
         try:
             for start in range(0, len(numbers), 7):
                 some = numbers[start : start + 7]

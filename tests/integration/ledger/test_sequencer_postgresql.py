@@ -21,14 +21,14 @@ from alembic.runtime.migration import MigrationContext
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.ledger.log import Entry, Log
+from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.ledger.stores.leaf_store import MovedError
 from keyquorum_coordinator.storage.database import Base, Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.leaves.types import Change, JobSubmitted, RosterInUse, parse_leaf
+from keyquorum_core.leaves.types import ChangeEntry, JobSubmitted, RosterInUseEntry, parse_ledger_entry
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee
@@ -44,7 +44,7 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.fixture
-def shared(server: Postgres, tmp_path: Path) -> Iterator[tuple[CoordinatorConfig, Log, Log]]:
+def shared(server: Postgres, tmp_path: Path) -> Iterator[tuple[CoordinatorConfig, TransparencyLog, TransparencyLog]]:
     """Two coordinators' logs on one database and one object store."""
     url = server.database()
     config, first = make_log(tmp_path, ledger_database=url, ledger_checkpoint=url)
@@ -86,13 +86,15 @@ async def test_the_plain_statements_of_a_small_job_work_on_postgresql(server: Po
         await committee.stop()
 
 
-def test_coordinators_take_turns_and_write_one_log(shared: tuple[CoordinatorConfig, Log, Log]) -> None:
+def test_coordinators_take_turns_and_write_one_log(
+    shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog],
+) -> None:
     _, first, second = shared
     handed_out = HandedOut()
     lock = threading.Lock()
     failures: list[BaseException] = []
 
-    def work(log: Log, numbers: range) -> None:
+    def work(log: TransparencyLog, numbers: range) -> None:
         try:
             for start in range(0, len(numbers), 5):
                 some = numbers[start : start + 5]
@@ -119,7 +121,9 @@ def test_coordinators_take_turns_and_write_one_log(shared: tuple[CoordinatorConf
         assert log.unsealed == 525 - 512
 
 
-def test_a_lost_lock_cannot_fork_the_log(server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]) -> None:
+def test_a_lost_lock_cannot_fork_the_log(
+    server: Postgres, shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog]
+) -> None:
     """The first coordinator loses its session after writing leaves and before storing their checkpoint.
 
     The second continues meanwhile. Then the first one resumes.
@@ -152,7 +156,10 @@ def test_a_lost_lock_cannot_fork_the_log(server: Postgres, shared: tuple[Coordin
 
 @pytest.mark.parametrize("is_adopted", [False, True])
 def test_a_slow_coordinator_stores_no_leaf_at_a_place_that_is_in_a_tile(
-    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log], monkeypatch: pytest.MonkeyPatch, is_adopted: bool
+    server: Postgres,
+    shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog],
+    monkeypatch: pytest.MonkeyPatch,
+    is_adopted: bool,
 ) -> None:
     """The other one fills the tile and deletes its rows, so the primary key does not stop the slow one."""
     config, slow, other = shared
@@ -176,7 +183,7 @@ def test_a_slow_coordinator_stores_no_leaf_at_a_place_that_is_in_a_tile(
 
 
 def test_a_row_that_an_earlier_release_stored_below_the_tiles_does_not_count(
-    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]
+    server: Postgres, shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog]
 ) -> None:
     config, first, _ = shared
     add(first, *range(256))
@@ -190,7 +197,7 @@ def test_a_row_that_an_earlier_release_stored_below_the_tiles_does_not_count(
 
 
 def test_after_a_failover_the_stored_leaves_are_signed_and_not_those_in_memory(
-    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]
+    server: Postgres, shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog]
 ) -> None:
     """A replica lacks a leaf that has no checkpoint yet. Another coordinator stores its own there, and dies."""
     config, first, _ = shared
@@ -206,7 +213,9 @@ def test_after_a_failover_the_stored_leaves_are_signed_and_not_those_in_memory(
 
 
 def test_both_without_a_lock_still_write_one_log(
-    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log], monkeypatch: pytest.MonkeyPatch
+    server: Postgres,
+    shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The primary key and the compare-and-swap keep the log consistent, even without the lock."""
     _, first, second = shared
@@ -216,7 +225,7 @@ def test_both_without_a_lock_still_write_one_log(
     lock = threading.Lock()
     failures: list[BaseException] = []
 
-    def work(log: Log, numbers: range) -> None:
+    def work(log: TransparencyLog, numbers: range) -> None:
         try:
             for number in numbers:
                 for _ in range(100):  # after too many lost races, the error says to ask again
@@ -224,7 +233,7 @@ def test_both_without_a_lock_still_write_one_log(
                         (entry,) = log.add([request(number)])
                     except UnavailableError:
                         continue
-                    assert isinstance(entry, Entry)
+                    assert isinstance(entry, LogPosition)
                     with lock:
                         handed_out.take(number, entry, log.keys)
                     break
@@ -247,7 +256,9 @@ def test_both_without_a_lock_still_write_one_log(
         assert log.latest.checkpoint.size == 60
 
 
-def test_a_coordinator_killed_with_the_lock_holds_up_nobody(shared: tuple[CoordinatorConfig, Log, Log]) -> None:
+def test_a_coordinator_killed_with_the_lock_holds_up_nobody(
+    shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog],
+) -> None:
     config, first, _ = shared
     add(first, 0)
     program = (
@@ -276,7 +287,7 @@ def test_a_coordinator_killed_with_the_lock_holds_up_nobody(shared: tuple[Coordi
 
 
 def test_a_coordinator_that_hangs_with_the_lock_holds_up_nobody_for_long(
-    server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]
+    server: Postgres, shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog]
 ) -> None:
     config, first, _ = shared
     with server.connect(config.ledger_database.rpartition("/")[2]) as somebody:
@@ -287,7 +298,7 @@ def test_a_coordinator_that_hangs_with_the_lock_holds_up_nobody_for_long(
     assert all_leaves(first) == [leaf(0), leaf(1)]
 
 
-def test_a_log_is_made_once_for_all(shared: tuple[CoordinatorConfig, Log, Log]) -> None:
+def test_a_log_is_made_once_for_all(shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog]) -> None:
     config, first, _ = shared
     add(first, 0)
     with pytest.raises(StateError) as caught:
@@ -295,7 +306,9 @@ def test_a_log_is_made_once_for_all(shared: tuple[CoordinatorConfig, Log, Log]) 
     assert caught.value.reason is Reason.EXISTS
 
 
-def test_a_database_without_a_log_is_a_refusal(server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]) -> None:
+def test_a_database_without_a_log_is_a_refusal(
+    server: Postgres, shared: tuple[CoordinatorConfig, TransparencyLog, TransparencyLog]
+) -> None:
     config, _, _ = shared
     url = server.database()
     empty = CoordinatorConfig(
@@ -342,18 +355,18 @@ async def test_two_coordinators_serve_one_log(server: Postgres, tmp_path: Path) 
         await each.caller("owner", "alice").jobs.Submit(pb.SubmitRequest(manifest=manifest))
 
     def records():
-        leaves = map(parse_leaf, all_leaves(second.server.sequencer._ledger))
-        return [type(leaf) for leaf in leaves if not isinstance(leaf, Change)]
+        leaves = map(parse_ledger_entry, all_leaves(second.server.sequencer._ledger))
+        return [type(leaf) for leaf in leaves if not isinstance(leaf, ChangeEntry)]
 
     async with asyncio.timeout(20):
         while len(records()) < 3:
             await second.server.sequencer.published()
             await asyncio.sleep(0.02)
-    assert records() == [RosterInUse, JobSubmitted, JobSubmitted]
+    assert records() == [RosterInUseEntry, JobSubmitted, JobSubmitted]
     leaves = all_leaves(second.server.sequencer._ledger)
     await first.server.sequencer.reach(len(leaves))
     assert leaves == all_leaves(first.server.sequencer._ledger)[: len(leaves)]
-    assert [parse_leaf(each).to_bytes() for each in leaves] == leaves
+    assert [parse_ledger_entry(each).to_bytes() for each in leaves] == leaves
 
     # A job runs through one of them. The other one proves to its owner that the ledger has the release.
     job = await run_job(owner, first.caller("owner", "alice"))

@@ -14,7 +14,7 @@ from keyquorum_core.errors import UnavailableError
 from keyquorum_core.ledger.add_checkpoint import MAX_ADD_CHECKPOINT, AddCheckpoint
 from keyquorum_core.ledger.cosignatures import witnessed
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint, origin_digest
-from keyquorum_core.ledger.notes import Note, parse_signature_lines
+from keyquorum_core.ledger.notes import SignedNote, parse_signature_lines
 from keyquorum_runtime.listeners.witness_http import WitnessListener
 from tests.support.ledger import MemoryLog
 from tests.support.scenes.witness_scene import COSIGNERS, ME, START, TRUST, Scene, make_scene
@@ -64,7 +64,7 @@ async def test_a_checkpoint_that_extends_is_cosigned_with_both_keys(listening: L
         answer = await listening.ask(old, signed)
         assert answer.status_code == 200
         lines = parse_signature_lines(answer.content)
-        note = Note(signed.note.text, lines)
+        note = SignedNote(signed.note.text, lines)
         seen = witnessed(note, signed.checkpoint, {ME: COSIGNERS[ME].keys}, now=START, oldest=START)
         assert seen.current == {ME: START}
         assert listening.scene.witness.size == size
@@ -100,7 +100,7 @@ async def test_one_key_alone_is_forbidden(listening: Listening) -> None:
     listening.log.fill(2)
     signed = listening.log.checkpoint()
     for line in signed.note.signatures:
-        alone = dataclasses.replace(signed, note=Note(signed.note.text, (line,)))
+        alone = dataclasses.replace(signed, note=SignedNote(signed.note.text, (line,)))
         assert (await listening.ask(0, alone)).status_code == 403
 
 

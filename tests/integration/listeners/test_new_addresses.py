@@ -6,7 +6,7 @@ import tomllib
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_custodian.cli.unattended import set_members
 from keyquorum_custodian.config import load_config, parse_config, render_config
 from keyquorum_custodian.operator.reach import show_reach
@@ -40,7 +40,7 @@ def test_members_follow_the_coordinator_with_its_new_link(scene):
     said = scene.coordinator("link", "--address", "localhost:7555", "--json")
     link = json.loads(said[said.index("{") :])
     assert link["words"] == words
-    assert Link.parse(link["link"]).address.startswith("localhost:")
+    assert BoardLink.parse(link["link"]).address.startswith("localhost:")
 
     # Without a new link, a board cannot name another host.
     assert "have joined" in scene.join("owner", "alice")

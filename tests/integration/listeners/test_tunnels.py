@@ -16,13 +16,13 @@ from keyquorum_coordinator.custodians.tunnels import MAX_TUNNELS
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_custodian.server import tunnels as dialing
 from keyquorum_custodian.server.serve import CustodianServer
-from keyquorum_custodian.server.tunnels import Dialer
+from keyquorum_custodian.server.tunnels import TunnelDialer
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import tunnels_pb2_grpc as rpc
 from keyquorum_protos.v1.tunnels_pb2 import TunnelData
 from keyquorum_runtime.listeners.tunnel import CHUNK
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.rpc.guard import Guard
+from keyquorum_runtime.rpc.guard import RpcGuard
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import CertificateAuthority, name_of, self_signed
@@ -74,7 +74,7 @@ class End:
 
 @asynccontextmanager
 async def serving(servicer, identity, roots, port=0, admit=lambda peer: None):
-    guard = Guard("demo", TUNNEL_ROLES, report=report, admit=admit)
+    guard = RpcGuard("demo", TUNNEL_ROLES, report=report, admit=admit)
     server = grpc.aio.server(interceptors=[guard], options=tls.server_options())
     rpc.add_TunnelsServicer_to_server(servicer, server)
     port = server.add_secure_port(f"127.0.0.1:{port}", tls.server_credentials(identity, roots))
@@ -162,7 +162,7 @@ async def test_it_finds_the_name_of_each_coordinator_in_the_roster(committee):
     second = self_signed("demo", "coordinator", "second", now=int(time.time()))
     roster = replace(committee.roster, coordinator_tls=(*committee.roster.coordinator_tls, second.certificate.decode()))
     async with coordinator(committee) as one, coordinator(committee, listens_as=second) as two:
-        dialer = Dialer((one.address, two.address), roster, identity_of(committee))
+        dialer = TunnelDialer((one.address, two.address), roster, identity_of(committee))
         dialer.start()
         await until(lambda: not dialer.problems)
         await dialer.close()

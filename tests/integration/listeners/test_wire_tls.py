@@ -17,7 +17,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.rpc.guard import Guard, peer_of
+from keyquorum_runtime.rpc.guard import RpcGuard, peer_of
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
 
@@ -62,7 +62,7 @@ class Running:
 @pytest.fixture
 async def node() -> AsyncIterator[Running]:
     running = Running("")
-    guard = Guard(
+    guard = RpcGuard(
         "demo",
         {"/keyquorum.v1.Custodian/": frozenset({"coordinator"})},
         observe=lambda method, reason: running.observed.append((method, reason)),
@@ -143,7 +143,7 @@ async def test_a_server_that_is_somebody_else_is_not_talked_to(node: Running) ->
 
 
 async def test_an_rpc_that_no_role_is_listed_for_is_refused_for_everybody() -> None:
-    guard = Guard("demo", {}, report=lambda *_: None)
+    guard = RpcGuard("demo", {}, report=lambda *_: None)
     server = grpc.aio.server(interceptors=[guard], options=tls.server_options())
     rpc.add_CustodianServicer_to_server(Node(), server)
     port = server.add_secure_port("127.0.0.1:0", tls.server_credentials(SERVER, [PINNED.certificate]))

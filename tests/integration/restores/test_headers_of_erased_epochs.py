@@ -7,11 +7,11 @@ import pytest
 from sqlalchemy import update
 
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum_coordinator.ceremonies.driver import Driver
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
 from keyquorum_coordinator.ceremonies.learning import Learning
 from keyquorum_coordinator.storage.database import CeremonyRow
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.keys import erasures as spared
@@ -33,7 +33,9 @@ async def test_a_header_of_an_erased_epoch_replaces_no_good_one(scene, tmp_path,
         await alice.rewrap(tmp_path / "d.kqs")  # the stored copy keeps epoch 2
     await rotate(scene)
     if cause == "receipt":  # a liar withholds it
-        monkeypatch.setattr("keyquorum_coordinator.ceremonies.destroy.Destroying._finish", AsyncMock(side_effect=DOWN))
+        monkeypatch.setattr(
+            "keyquorum_coordinator.ceremonies.destroy.DestroyDriver._finish", AsyncMock(side_effect=DOWN)
+        )
         await refusal(_destroy(scene, 3))
     else:  # the thief is faster than the search
         backup = SimpleNamespace(restore=backed_up(scene))
@@ -47,11 +49,11 @@ async def test_a_header_of_an_erased_epoch_replaces_no_good_one(scene, tmp_path,
 
 async def test_an_epoch_that_a_lost_notice_keeps_is_not_marked_as_destroyed(scene, monkeypatch, tmp_path):
     monkeypatch.setattr("keyquorum_custodian.decide.ceremonies.destroying.check_order", Mock())
-    await scene.run(await scene.plan(Kind.ROTATE))
-    plan = await scene.plan(Kind.DESTROY, epoch=1, ordered_by=OrderedBy.POLICY)
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
+    plan = await scene.plan(CeremonyKind.DESTROY, epoch=1, ordered_by=OrderedBy.POLICY)
     async with spared.approving(scene):
         with monkeypatch.context() as patch:
-            patch.setattr(Driver, "decide", decide := AsyncMock(side_effect=spared.DOWN))
+            patch.setattr(CeremonyDriver, "decide", decide := AsyncMock(side_effect=spared.DOWN))
             await fails(Reason.STORAGE, spared.follow(scene, plan))
             await spared.lose_a_notice(scene, monkeypatch, tmp_path / "backup", erasure := decide.call_args.args[0])
             assert await spared.settled(scene, erasure)

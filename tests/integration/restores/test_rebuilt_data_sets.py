@@ -15,7 +15,7 @@ from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.header import Sealed, sign_header
+from keyquorum_core.datasets.header import SealedBodyKey, sign_header
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
@@ -96,7 +96,9 @@ async def test_a_strangers_header_and_an_earlier_one_replace_no_good_one(scene, 
     await settle(scene)
     (true,) = records(scene.running, "data-set")
     earlier = read_sealed(tmp_path / "d.kqs")
-    strangers = sign_header(earlier.description, Sealed("key-1", 4, 1, bytes(48), bytes(64)), Identity.generate())
+    strangers = sign_header(
+        earlier.description, SealedBodyKey("key-1", 4, 1, bytes(48), bytes(64)), Identity.generate()
+    )
 
     def plant():
         for number, header in ((5000, earlier), (5001, strangers)):

@@ -14,7 +14,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import payload
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.recovery.items import JobKey, NamedKey, SealedKey, SlotItem
-from keyquorum_core.recovery.request import Request, write_request
+from keyquorum_core.recovery.request import RecoveryRequest, write_request
 from keyquorum_custodian.backup.create import write_backup
 from keyquorum_custodian.operator.backup_answers import draft_answer
 from tests.support.bed.clock import START
@@ -36,7 +36,9 @@ def draft(scene, keys, *items):
     backup = scene.committee.directory("ch-1") / "backup"
     with backup.open("wb") as file:
         write_backup(file, scene.node.keystore, scene.node.config, [VAULT.public], int(scene.committee.clock()))
-    return draft_answer(backup, VAULT, Request.open(write_request(keys.name, keys.identity, VAULT.public, items)[1]))
+    return draft_answer(
+        backup, VAULT, RecoveryRequest.open(write_request(keys.name, keys.identity, VAULT.public, items)[1])
+    )
 
 
 def verdicts(scene, keys, *items):

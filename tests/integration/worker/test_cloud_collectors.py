@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from keyquorum_core.attestation.azure.evidence import AzureEvidence
 from keyquorum_core.attestation.formats.base64url import decode, encode
-from keyquorum_core.attestation.services import Service
+from keyquorum_core.attestation.services import AttestationService
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.evidence import Collection
@@ -151,7 +151,7 @@ def test_tokens_from_azure_and_from_a_program(tmp_path):
     ((path, _, body),) = asked
     assert (path, json.loads(decode(body["report"], ""))["SnpReport"]) == ("/attest?v=1", encode(report.evidence))
     assert base64.b64decode(json.loads((tmp_path / "given").read_text())["evidence"]) == report.evidence
-    services = [Service.parse(clouds.service_json(issuer=each)) for each in (clouds.ISSUER, "national")]
+    services = [AttestationService.parse(clouds.service_json(issuer=each)) for each in (clouds.ISSUER, "national")]
     assert appraised(report, tokens, services=services).types == sources.types == ("sev-snp",)
 
 

@@ -396,7 +396,7 @@ def test_metrics_show_the_first_end(scene):
     span, registry = scene.bundle().spans["amd-crl.Milan.vcek"], CollectorRegistry()
     bulletins = SimpleNamespace(accepted=lambda kind: SimpleNamespace(value=scene.reference))
     kept = KeptCollateral(scene.path / "bundles/custodians.json", BY, bulletins, scene.clock)
-    at_custodian.CollateralService(kept, None, None, None, registry, None)
+    at_custodian.CollateralStoreService(kept, None, None, None, registry, None)
     too_old = span.issued_at + scene.reference.section("sev-snp").max_revocation_age
     assert registry.get_sample_value("keyquorum_custodian_collateral_expires") == too_old
 

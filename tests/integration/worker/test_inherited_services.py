@@ -7,11 +7,11 @@ import pytest
 
 from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.files.keyfiles import PublicKeys
-from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.epochs import SecretEpochs
 from keyquorum_coordinator.api.acting import Acting
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal, ended, service_topic
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_custodian.server.calls.statements import state
@@ -91,7 +91,7 @@ async def test_an_heir_revokes_under_every_identity_that_it_has_inherited(owners
     disputed = [await owners.service(each) for each in earlier]
     services = [await owners.service(each, name=f"model-{number}") for number, each in enumerate(earlier)]
     for each in earlier:
-        recovery = Transfer("alice", each.identity.public, "alice", owners.alice.identity.public.fingerprint, True)
+        recovery = OwnerTransfer("alice", each.identity.public, "alice", owners.alice.identity.public.fingerprint, True)
         owners.committee.nodes["ch-1"].vouching.require_credible(recovery)
         await owners.transfer(each, owners.alice, by_operators=True)
     for each in (*disputed, *services):
@@ -156,7 +156,7 @@ async def test_after_a_second_recovery_a_client_shows_the_highest_limit_and_can_
         await owners.enter(owners_change(owners.committee, lost.identity, value))
         await owners.transfer(lost, owners.alice, by_operators=True)
     async with connect(owners.scene) as client:
-        epochs = Epochs(client._session, scope, owners.alice.identity.public)
+        epochs = SecretEpochs(client._session, scope, owners.alice.identity.public)
         assert (await epochs.state()).oldest == 2
         await epochs.keep(1)
         assert await epochs.release() == ()

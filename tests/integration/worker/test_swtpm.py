@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from keyquorum_core.attestation.findings import require
 from keyquorum_core.attestation.tpm2.appraisal import begin, check_binding, check_enrolled, evaluate
 from keyquorum_core.attestation.tpm2.credential import make_credential
-from keyquorum_core.attestation.tpm2.enrolment import Candidate, EnrolledKey, challenge
+from keyquorum_core.attestation.tpm2.enrolment import EnrolledKey, EnrolmentCandidate, challenge
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
 from keyquorum_core.attestation.tpm2.structures import parse_public
 from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, qualifying_data, verify
@@ -65,8 +65,8 @@ def root_of(manufacturer: Manufacturer) -> str:
     return hashlib.sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()
 
 
-def candidate(manufacturer: Manufacturer, tpm: Swtpm, ak: AttestationKey, kind: str = "rsa") -> Candidate:
-    return Candidate((tpm.ek_certificate(kind), *manufacturer.certificates), tpm.ek_public(kind), ak.area)
+def candidate(manufacturer: Manufacturer, tpm: Swtpm, ak: AttestationKey, kind: str = "rsa") -> EnrolmentCandidate:
+    return EnrolmentCandidate((tpm.ek_certificate(kind), *manufacturer.certificates), tpm.ek_public(kind), ak.area)
 
 
 def enrol(manufacturer: Manufacturer, tpm: Swtpm, ak: AttestationKey, kind: str = "rsa") -> EnrolledKey:
@@ -155,7 +155,7 @@ def test_a_tpm_does_not_open_a_credential_for_a_key_it_does_not_hold(
 def test_a_candidate_with_the_ek_certificate_of_another_tpm_is_refused(
     manufacturer: Manufacturer, tpm: Swtpm, other_tpm: Swtpm, ak: AttestationKey
 ) -> None:
-    mixed = Candidate((other_tpm.ek_certificate(), *manufacturer.certificates), tpm.ek_public(), ak.area)
+    mixed = EnrolmentCandidate((other_tpm.ek_certificate(), *manufacturer.certificates), tpm.ek_public(), ak.area)
     with pytest.raises(KeyquorumError) as caught:
         challenge(mixed, pinned_roots={root_of(manufacturer)}, now=int(time.time()))
     assert caught.value.reason is Reason.CHAIN

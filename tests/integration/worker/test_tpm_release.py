@@ -20,7 +20,7 @@ from keyquorum_core.derivation import Combination, Combiner, context
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_core.release.protocol import Leaf, open_share
+from keyquorum_core.release.protocol import ReleaseEntry, open_share
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.release.tpm_counters import Tpms
@@ -152,7 +152,7 @@ class Release:
         _, payload = manifest.open_manifest(self.envelope, self.committee.owner.identity.public)
         combiner = Combiner(self.committee.quorum, context("key-1", 1, "job", manifest.subject(payload)))
         for name, node in self.committee.nodes.items():
-            leaf = Leaf.parse(request.leaf).hash()
+            leaf = ReleaseEntry.parse(request.leaf).hash()
             combiner.add(
                 name, open_share(node.gate.release(request), recipient, leaf, self.committee.quorum).contributions
             )

@@ -2,9 +2,9 @@
 
 from contextlib import asynccontextmanager
 
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
-from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.ledger.contents import ChangeContents
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import name_of
 from tests.support.bed.cluster import enter_roster
 from tests.support.scenes.ceremony_scene import open_scene
@@ -29,13 +29,13 @@ class _Changes:
         return signed_statements(self._committee, question)
 
     def verified(self, question, statements):
-        return Statements(self._committee.roster, question, statements, {})
+        return LedgerStatements(self._committee.roster, question, statements, {})
 
 
 def ceremony_engine(committee, database, fanout, **settings):
     """The coordinator's ceremony engine without its servers. ``fanout`` is a ``DirectFanout`` of the committee."""
-    changes = _Changes(committee, Contents(database, fanout, committee.clock))
-    return Ceremonies(database, fanout, changes=changes, **settings)
+    changes = _Changes(committee, ChangeContents(database, fanout, committee.clock))
+    return CeremonyManager(database, fanout, changes=changes, **settings)
 
 
 @asynccontextmanager

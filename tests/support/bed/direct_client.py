@@ -4,7 +4,7 @@ import asyncio
 import os
 from pathlib import Path
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.profile import Principal, Profile
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.rules import name_of
@@ -60,7 +60,7 @@ def profile_of(committee, owner_name="alice"):
 
 
 def changes_of(committee, names=None):
-    return Changes(DirectConnection(committee, names), profile_of(committee))
+    return ClusterChanges(DirectConnection(committee, names), profile_of(committee))
 
 
 class DirectSession(Session):

@@ -5,7 +5,7 @@ import hashlib
 from contextlib import ExitStack
 from dataclasses import replace
 
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_protos.v1.changes_pb2 import EpochList
 
 
@@ -24,7 +24,7 @@ def rewrite_statements(scene, edit):
 
 def is_about_status(answer):
     """Whether an answer of ``Changes/State`` has the statements from which a client builds the cluster's status."""
-    return any(Statement.peek(statement).epochs for statement in answer.statements.values())
+    return any(LedgerStatement.peek(statement).epochs for statement in answer.statements.values())
 
 
 def rewrite_status_statements(scene, edit):
@@ -50,7 +50,7 @@ def rewrite_epoch_list(scene, name, edit):
     """A malicious custodian edits the list of its epochs, and signs the result."""
 
     def sign_false_list(signed):
-        statement = Statement.peek(signed.statement)
+        statement = LedgerStatement.peek(signed.statement)
         if not statement.epochs:
             return
         listed = EpochList.FromString(signed.attachments[1])

@@ -11,7 +11,7 @@ from keyquorum_core.errors import RefusedError
 from keyquorum_protos.v1.board_pb2 import BoardPass
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.tls.certificates import new_request
 from tests.support.board import Scene
 from tests.support.boards import founded as hidden
@@ -28,11 +28,11 @@ def admit_pool(scene):
 
 def replica(scene):
     issued = Member(scene.root / "pod").board.certify("pod-0", new_request("worker", "pod-0")[1])
-    return Peer("demo", "worker", "pod-0", issued)
+    return AuthenticatedPeer("demo", "worker", "pod-0", issued)
 
 
 def mallory(scene):
-    return Peer("demo", "owner", "mallory", Member(scene.root / "mallory").board.certify())
+    return AuthenticatedPeer("demo", "owner", "mallory", Member(scene.root / "mallory").board.certify())
 
 
 def is_admitted(scene, peer):
@@ -50,7 +50,9 @@ def new_board(scene, folder):
 
 def certified(board, scene, folder):
     memory = JoiningStore(scene.root / folder)
-    return Peer("demo", "owner", memory.request.name, board.certify(BoardPass(ticket=memory.get("ticket"))))
+    return AuthenticatedPeer(
+        "demo", "owner", memory.request.name, board.certify(BoardPass(ticket=memory.get("ticket")))
+    )
 
 
 def restore(scene, backup):

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from keyquorum_coordinator.board.hosting import _Delivery
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
@@ -94,7 +94,9 @@ def apply_after_an_outage(scene, monkeypatch, in_ledger):
 
     def outcomes(profile, digests, *_, absent=(), **__):
         holds = {each: each in newest for each in digests} | {each: each not in in_ledger for each in absent}
-        return {each: Confirmation(Outcome.IN_FORCE if holds[each] else Outcome.UNKNOWN, {}) for each in holds}
+        return {
+            each: Confirmation(ChangeOutcome.IN_FORCE if holds[each] else ChangeOutcome.UNKNOWN, {}) for each in holds
+        }
 
     def once(missing):
         if text := missing():

@@ -15,7 +15,7 @@ from tests.support.boards.founded import key_of
 def run(scene, patch, who, newest, held, signers, *words):
     """The real command and fetch. Only the ledger's list ``newest`` is confirmed; the coordinator shows ``held``."""
     reading = Mock(content=lambda _: newest.envelope, statements=Mock(newest=lambda _: newest))
-    patch.setattr(revocations, "Changes", lambda *_: Mock(ask=AsyncMock(return_value=reading)))
+    patch.setattr(revocations, "ClusterChanges", lambda *_: Mock(ask=AsyncMock(return_value=reading)))
     patch.setattr(revocations, "_stated", lambda held, *_: held)
     patch.setattr(revocations.HeldRevocations, "is_confirmed", property(lambda x: x.document.digest == newest.digest))
     answer = pb.RevocationsState(document=sign_bulletin(held, [key_of(scene, each) for each in signers]))

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from keyquorum.gateway.http import Response
+from keyquorum.gateway.http import GatewayResponse
 
 
 class Echo:
@@ -14,12 +14,12 @@ class Echo:
         self.heads = []
 
     def admit(self, head):
-        return None if b"token" in head.headers else Response(403, b"no token")
+        return None if b"token" in head.headers else GatewayResponse(403, b"no token")
 
     async def answer(self, head, body):
         self.heads.append((head.method, head.target))
         await self.go.wait()
-        return Response(200, body)
+        return GatewayResponse(200, body)
 
     def refuse(self, head, status, error):
-        return Response(status, str(error).encode())
+        return GatewayResponse(status, str(error).encode())

@@ -29,11 +29,11 @@ from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import RELEASE, Roster
 from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
-from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, sign_receipts, window_of
+from keyquorum_core.release.protocol import ReleaseEntry, make_window, sign_answer, sign_receipts, window_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import to_status
-from keyquorum_runtime.rpc.guard import Guard
+from keyquorum_runtime.rpc.guard import RpcGuard
 from keyquorum_runtime.tls.certificates import self_signed
 from keyquorum_runtime.tls.connections import TlsIdentity, server_credentials, server_options
 
@@ -97,7 +97,7 @@ class FakeCustodian(rpc.CustodianServicer):
         self._server: grpc.aio.Server | None = None
 
     async def start(self, callers: list[bytes]) -> None:
-        guard = Guard(
+        guard = RpcGuard(
             CLUSTER,
             {f"/keyquorum.v1.{service}/": frozenset({"coordinator"}) for service in ("Custodian", "Ceremonies")},
             report=lambda method, reference, error: print(method, repr(error)),
@@ -191,7 +191,7 @@ class FakeCustodian(rpc.CustodianServicer):
         answer.share.sealed = secrets.token_bytes(self.behaviour.sealed)
         answer.share.signature = bytes(64)
         with suppress(KeyquorumError):  # some tests send no real leaf
-            leaf, share = Leaf.parse(request.leaf), answer.share
+            leaf, share = ReleaseEntry.parse(request.leaf), answer.share
             share.key_id, share.epoch = leaf.key_id, leaf.epoch
             about = bytes.fromhex(leaf.manifest_sha256), leaf.hash(), self.id, leaf.key_id, leaf.epoch
             signed = sign_answer(ANSWER_KEY, *about, share.window, share.sealed)

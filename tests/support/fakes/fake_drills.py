@@ -13,7 +13,7 @@ import grpc.aio
 
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.drill_report import ABOUT, FULL, KINDS, Check, DrillOutcome, DrillReport, Moment, Part
+from keyquorum_core.drill_report import ABOUT, FULL, KINDS, DrillCheck, DrillOutcome, DrillPart, DrillReport, Moment
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as coordinator_pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as coordinator_rpc
@@ -31,9 +31,9 @@ def report_of(drill_id: str, kind: str, *, failed: str = "", cluster: str = CLUS
     parts, timeline = [], []
     for number, each in enumerate(kinds):
         held = each != failed
-        checks = (Check("the key derives as before", "the same key", "the same" if held else "another", held),)
+        checks = (DrillCheck("the key derives as before", "the same key", "the same" if held else "another", held),)
         outcome = DrillOutcome.PASSED if held else DrillOutcome.FAILED
-        parts.append(Part(each, 1000 * number, 1000, outcome, ("is-1",), 300, 500, checks=checks))
+        parts.append(DrillPart(each, 1000 * number, 1000, outcome, ("is-1",), 300, 500, checks=checks))
         timeline.append(Moment(1000 * number + 10, each, "inject", "is-1", "it gives <no> answer"))
     return DrillReport(
         drill_id=drill_id,

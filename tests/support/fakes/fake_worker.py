@@ -25,12 +25,12 @@ from keyquorum_core.job.manifest import (
 from keyquorum_core.job.telemetry import (
     NO_BATCH,
     Batch,
-    Record,
+    TelemetryEvent,
     seal_records,
     sign_batch,
     worker_digest,
 )
-from keyquorum_core.release.protocol import Answer, open_share
+from keyquorum_core.release.protocol import CustodianAnswer, open_share
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import id_of
 from tests.support.vendor import development_chip
@@ -63,7 +63,9 @@ class Worker:
             if event.answer.WhichOneof("outcome") != "share":
                 continue
             got = event.answer.share
-            answer = Answer(event.answer.custodian, got.key_id, got.epoch, got.window, got.sealed, got.signature)
+            answer = CustodianAnswer(
+                event.answer.custodian, got.key_id, got.epoch, got.window, got.sealed, got.signature
+            )
             try:
                 opened = open_share(answer, self.recipient, leaf.hash(), coordinator.world.quorum)
             except KeyquorumError as error:
@@ -105,7 +107,7 @@ class Worker:
         out: list[pb.TelemetryBatch] = []
         now, maker = int(self.coordinator.clock()), self.identity.public.to_bytes()
         for sequence in range(count):
-            record = Record(now, "usage" if sequence < count - 1 else "ended", {"number": sequence})
+            record = TelemetryEvent(now, "usage" if sequence < count - 1 else "ended", {"number": sequence})
             content = seal_records(key, [record], job_id, maker, sequence)
             batch = Batch(
                 job_id=job_id,

@@ -35,8 +35,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
 from keyquorum_core.job.bundle import read_bundle, write_bundle
 from keyquorum_core.job.manifest import (
+    KeyCommitment,
     Manifest,
-    Opening,
     Resources,
     ResultStatement,
     Subject,
@@ -47,7 +47,7 @@ from keyquorum_core.job.manifest import (
     subject,
 )
 from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.telemetry import Chain, Record, open_records
+from keyquorum_core.job.telemetry import TelemetryChain, TelemetryEvent, open_records
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.witness_keys import witness_name
@@ -55,9 +55,9 @@ from keyquorum_core.operators.roster import Roster, sign_roster
 from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from keyquorum_core.release.protocol import (
     WINDOW_SECONDS,
-    Answer,
-    Leaf,
+    CustodianAnswer,
     LeaseTerms,
+    ReleaseEntry,
     encode_share,
     make_nonce,
     make_window,
@@ -69,7 +69,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_runtime.rpc.errors import from_status, to_status
-from keyquorum_runtime.rpc.guard import Guard
+from keyquorum_runtime.rpc.guard import RpcGuard
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
 from keyquorum_runtime.tls.connections import server_credentials, server_options
 from tests.support.ledger import MemoryLog
@@ -116,7 +116,7 @@ class Custodian:
     def contributions(self, subject: bytes) -> dict[int, bytes]:
         return contributions(self.seeds, context(KEY, EPOCH, "job", subject))
 
-    def answer(self, subject: bytes, leaf: Leaf, recipient: bytes, now: int) -> Answer:
+    def answer(self, subject: bytes, leaf: ReleaseEntry, recipient: bytes, now: int) -> CustodianAnswer:
         info = share_info(leaf.hash(), self.name, recipient)
         sealed = seal(recipient, encode_share(self.contributions(subject), self.lease), info)
         return sign_answer(self.answer_key, subject, leaf.hash(), self.name, KEY, EPOCH, window_of(now), sealed)
@@ -161,10 +161,10 @@ class FakeJob:
         assert set(statement.artifacts) >= ({"result", "log"} if statement.outcome == "completed" else {"log"})
         return statement
 
-    def records(self) -> tuple[Chain, list[Record]]:
+    def records(self) -> tuple[TelemetryChain, list[TelemetryEvent]]:
         """The worker's telemetry, as its owner reads it."""
-        chain = Chain(self.id, self.worker())
-        out: list[Record] = []
+        chain = TelemetryChain(self.id, self.worker())
+        out: list[TelemetryEvent] = []
         for statement, content in self.telemetry:
             batch = chain.take(statement)
             out += open_records(self.key.purpose_key("telemetry"), content, batch, self.worker().to_bytes())
@@ -247,7 +247,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         self.unforeseen: list[BaseException] = []
 
     async def start(self) -> None:
-        guard = Guard(
+        guard = RpcGuard(
             CLUSTER,
             {f"/keyquorum.v1.{name}/": frozenset({"worker"}) for name in ("Workers", "Artifacts")},
             report=lambda method, reference, error: self.unforeseen.append(error),
@@ -336,7 +336,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         sealed = io.BytesIO()
         encrypt_stream(key.purpose_key("bundle"), io.BytesIO(bundle), sealed, binding(job_id(data), "bundle"))
         ciphertext = sealed.getvalue()
-        opening = Opening(
+        opening = KeyCommitment(
             job_id(data), key.key_check.hex(), hashlib.sha256(ciphertext).hexdigest(), len(ciphertext), True
         )
         job = FakeJob(
@@ -396,7 +396,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         return [each.window(self.now()) for each in self.custodians.values()]
 
     def leaf(self, job: FakeJob, document: EvidenceDocument, evidence: bytes) -> bytes:
-        return Leaf(
+        return ReleaseEntry(
             job_id=job.id,
             manifest_sha256=job.subject.hex(),
             recipient_sha256=hashlib.sha256(document.hpke_key).hexdigest(),
@@ -425,7 +425,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
             current_nonces=nonces,
         )
 
-    def share(self, custodian: Custodian, job: FakeJob, leaf: Leaf, recipient: bytes) -> Answer:
+    def share(self, custodian: Custodian, job: FakeJob, leaf: ReleaseEntry, recipient: bytes) -> CustodianAnswer:
         return custodian.answer(job.subject, leaf, recipient, self.now())
 
     def bundle_of(self, job: FakeJob) -> bytes:
@@ -476,7 +476,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
                 if custodian.refusal is not None:
                     raise custodian.refusal
                 self.judge(custodian, request.evidence)
-                share = self.share(custodian, job, Leaf.parse(leaf_bytes), document.hpke_key)
+                share = self.share(custodian, job, ReleaseEntry.parse(leaf_bytes), document.hpke_key)
             except KeyquorumError as error:
                 answer.refusal.CopyFrom(to_status(error))
             else:

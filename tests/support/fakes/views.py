@@ -14,7 +14,7 @@ ROSTER = SimpleNamespace(expires_at=MAX_INTEGER)
 
 def log(**members):
     """A ledger without changes, unless ``members`` give it some."""
-    empty = {"history": NO_HISTORY, "decided_size": 0, "stated_size": 0, "lost_depth": 0}
+    empty = {"history": NO_HISTORY, "committed_size": 0, "stated_size": 0, "lost_depth": 0}
     return SimpleNamespace(**empty | {"before": lambda _: (NO_HISTORY, 0)} | members)
 
 

@@ -23,7 +23,7 @@ from keyquorum_core.ceremony.rebuild import (
     Gift,
     seal_gift,
 )
-from keyquorum_core.ceremony.states import MAKING, REBUILDING, Kind, Step
+from keyquorum_core.ceremony.states import MAKING, REBUILDING, CeremonyKind, CeremonyStep
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.signing import Identity, peek_payload
 from keyquorum_core.derivation import encode_contributions
@@ -32,7 +32,7 @@ from tests.support.faults.ceremony_twins import VICTIM, Behaviour, Lie, Phase, T
 
 __all__ = ["IMPOSSIBLE", "LIES", "cells"]
 
-_Table = dict[Step, dict[Behaviour, dict[str, Lie]]]
+_Table = dict[CeremonyStep, dict[Behaviour, dict[str, Lie]]]
 
 ABSENT: dict[Behaviour, dict[str, Lie]] = {
     Behaviour.SILENT: {"": is_silent},
@@ -138,7 +138,7 @@ def _half_signed(twin: Twin, answer: Any) -> Any:
 
 
 _MAKE: _Table = {
-    Step.PROPOSE: {
+    CeremonyStep.PROPOSE: {
         Behaviour.EQUIVOCATING: {
             "in another's name": lambda t, a: t.proposes(a, custodian=VICTIM),
             "forged": _a_forged_key,
@@ -150,7 +150,7 @@ _MAKE: _Table = {
         Behaviour.REPLAYING: {"": lambda t, a: t.proposes(a, plan_digest=t.earlier.digest)},
         Behaviour.WRONG_EPOCH: {"": lambda t, a: t.proposes(a, plan_digest=t.next_epoch.digest)},
     },
-    Step.SHARE: {
+    CeremonyStep.SHARE: {
         Behaviour.EQUIVOCATING: {
             "sealed to other keys": _sealed_to_other_keys,
             "other parts to one": lambda t, a: t.header(tuple({**t.parts(), VICTIM: t.parts()[VICTIM]}.values())),
@@ -169,7 +169,7 @@ _MAKE: _Table = {
         Behaviour.LONG_LIST: {"": _parts_of_all_seeds},
         Behaviour.DUPLICATE_INDEX: {"": _a_part_twice},
     },
-    Step.DELIVER: {
+    CeremonyStep.DELIVER: {
         Behaviour.EQUIVOCATING: {
             "about a seed": _another_seed,
             "about a header": _another_header,
@@ -181,7 +181,7 @@ _MAKE: _Table = {
         Behaviour.LONG_LIST: {"": _too_many},
         Behaviour.DUPLICATE_INDEX: {"": _one_twice},
     },
-    Step.CONFIRM: {
+    CeremonyStep.CONFIRM: {
         Behaviour.EQUIVOCATING: {"": _listing(lambda found: (b"\1" * 32, *found[1:])), "half signed": _half_signed},
         Behaviour.REPLAYING: {"": _certifies(lambda twin, found: replace(found, plan=twin.earlier))},
         Behaviour.WRONG_EPOCH: {"": _certifies(lambda twin, found: replace(found, plan=twin.next_epoch))},
@@ -189,7 +189,7 @@ _MAKE: _Table = {
         Behaviour.LONG_LIST: {"": _listing(lambda found: (*found, b"\1" * 32))},
         Behaviour.DUPLICATE_INDEX: {"": _listing(lambda found: (found[0], found[0], *found[2:]))},
     },
-    Step.ACTIVATE: {Behaviour.EQUIVOCATING: {"": pretends}},
+    CeremonyStep.ACTIVATE: {Behaviour.EQUIVOCATING: {"": pretends}},
 }
 
 # -- rebuilding --------------------------------------------------------------------------------------------------------
@@ -206,7 +206,7 @@ def _an_old_blob(twin: Twin, answer: Any) -> Any:
 
 
 _REBUILD_TARGET: _Table = {
-    Step.PROPOSE: {
+    CeremonyStep.PROPOSE: {
         Behaviour.EQUIVOCATING: {
             "in another's name": lambda t, a: t.requests(a, custodian=VICTIM),
             "forged": lambda t, a: t.requests(a, by=Identity.generate()),
@@ -218,7 +218,7 @@ _REBUILD_TARGET: _Table = {
         },
         Behaviour.WRONG_EPOCH: {"": lambda t, a: t.requests(a, plan_digest=t.next_epoch.digest)},
     },
-    Step.RESTORE: {
+    CeremonyStep.RESTORE: {
         Behaviour.EQUIVOCATING: {
             "about the certificate": lambda t, a: t.rebuilt(a, certificate="0" * 64),
             "in another's name": lambda t, a: t.rebuilt(a, custodian=VICTIM),
@@ -231,8 +231,8 @@ _REBUILD_TARGET: _Table = {
     },
 }
 _REBUILD_GIVER: _Table = {
-    Step.PROPOSE: {},
-    Step.GIVE: {
+    CeremonyStep.PROPOSE: {},
+    CeremonyStep.GIVE: {
         Behaviour.EQUIVOCATING: {
             "wrong seeds": lambda t, a: t.gives_seeds(dict.fromkeys(t.seeds(t.plan.epoch), b"\1" * 32)),
             "another blob": _another_blob,
@@ -251,12 +251,12 @@ _REBUILD_GIVER: _Table = {
 # -- destroying --------------------------------------------------------------------------------------------------------
 
 _DESTROY: _Table = {
-    Step.PROPOSE: {
+    CeremonyStep.PROPOSE: {
         Behaviour.EQUIVOCATING: {"": lambda t, a: t.consents(custodian=VICTIM)},
         Behaviour.REPLAYING: {"": lambda t, a: t.consents(plan_digest=t.earlier.digest)},
         Behaviour.WRONG_EPOCH: {"": lambda t, a: t.consents(plan_digest=t.next_epoch.digest)},
     },
-    Step.ERASE: {
+    CeremonyStep.ERASE: {
         Behaviour.EQUIVOCATING: {"": lambda t, a: t.erased(a, custodian=VICTIM)},
         Behaviour.REPLAYING: {"": lambda t, a: t.erased(a, plan_digest=t.earlier.digest)},
         Behaviour.WRONG_EPOCH: {"": lambda t, a: t.erased(a, plan_digest=t.next_epoch.digest)},
@@ -269,7 +269,7 @@ _TABLES: dict[Phase, dict[Behaviour, dict[str, Lie]]] = {
     **{Phase(kind, step): lies for kind in sorted(MAKING) for step, lies in _MAKE.items()},
     **{Phase(kind, step, target=True): lies for kind in sorted(REBUILDING) for step, lies in _REBUILD_TARGET.items()},
     **{Phase(kind, step): lies for kind in sorted(REBUILDING) for step, lies in _REBUILD_GIVER.items()},
-    **{Phase(Kind.DESTROY, step): lies for step, lies in _DESTROY.items()},
+    **{Phase(CeremonyKind.DESTROY, step): lies for step, lies in _DESTROY.items()},
 }
 LIES: dict[Phase, dict[Behaviour, dict[str, Lie]]] = {phase: {**lies, **ABSENT} for phase, lies in _TABLES.items()}
 
@@ -281,16 +281,16 @@ _LISTS = (Behaviour.SHORT_LIST, Behaviour.LONG_LIST, Behaviour.DUPLICATE_INDEX)
 _OF_ANOTHER = (Behaviour.REPLAYING, Behaviour.WRONG_EPOCH)
 
 
-def _nothing_to_say(kind: Kind, step: Step, *, target: bool) -> dict[Behaviour, str]:
-    if step is Step.ACTIVATE:
+def _nothing_to_say(kind: CeremonyKind, step: CeremonyStep, *, target: bool) -> dict[Behaviour, str]:
+    if step is CeremonyStep.ACTIVATE:
         return dict.fromkeys((*_OF_ANOTHER, *_LISTS), _SAYS_NOTHING)
-    if step is Step.ERASE:
+    if step is CeremonyStep.ERASE:
         return dict.fromkeys(_LISTS, _ONLY_IT_KNOWS)
-    if step is Step.RESTORE:
+    if step is CeremonyStep.RESTORE:
         return {Behaviour.DUPLICATE_INDEX: _COUNTS}
-    if step is Step.PROPOSE and kind in REBUILDING and not target:
+    if step is CeremonyStep.PROPOSE and kind in REBUILDING and not target:
         return dict.fromkeys((Behaviour.EQUIVOCATING, *_OF_ANOTHER, *_LISTS), _SAYS_NOTHING)
-    if step is Step.PROPOSE:
+    if step is CeremonyStep.PROPOSE:
         return dict.fromkeys(_LISTS, _LISTS_NOTHING)
     return {}
 

@@ -35,7 +35,7 @@ from keyquorum_core.ceremony.rebuild import (
     gift_info,
     seal_gift,
 )
-from keyquorum_core.ceremony.states import REBUILDING, Kind, Step
+from keyquorum_core.ceremony.states import REBUILDING, CeremonyKind, CeremonyStep
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.crypto.signing import Identity, peek_payload, sign
 from keyquorum_core.errors import Reason, UnavailableError
@@ -82,8 +82,8 @@ class Phase:
     In a rebuild, that is the target or a co-holder.
     """
 
-    kind: Kind
-    step: Step
+    kind: CeremonyKind
+    step: CeremonyStep
     target: bool = False
 
     @property

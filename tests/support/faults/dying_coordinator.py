@@ -27,10 +27,10 @@ from typing import Any
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies import manager
-from keyquorum_coordinator.ceremonies.driver import Driver
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.drills import schedule, store
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.server import serve
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_runtime.system import logs
@@ -97,9 +97,9 @@ def _lay(fate: Fate) -> None:
     """Patch the coordinator so that ``fate`` counts each of the events."""
     for name in ("begin", "take", "end", "mark_undone"):
         _mark(store, name)
-    _mark(Driver, "move")
+    _mark(CeremonyDriver, "move")
     _mark(manager, "_refuse_rivals")
-    real_write, real_canary, real_accept = Database.run_write, Link.canary, Withdrawals.accept
+    real_write, real_canary, real_accept = Database.run_write, CustodianLink.canary, RevocationsInForce.accept
 
     def run_write(self: Database, work: Callable[[Session], Any]) -> Any:
         mine: list[bool] = []
@@ -117,12 +117,12 @@ def _lay(fate: Fate) -> None:
             fate.die()
         return found
 
-    async def accept(self: Withdrawals, envelope: bytes) -> Any:
+    async def accept(self: RevocationsInForce, envelope: bytes) -> Any:
         return await fate.around("accept", lambda: real_accept(self, envelope))
 
     Database.run_write = run_write  # type: ignore[method-assign]
-    Withdrawals.accept = accept  # type: ignore[method-assign]
-    Link.canary = property(lambda self: _Canary(real_canary.fget(self), fate))  # type: ignore[assignment, attr-defined]
+    RevocationsInForce.accept = accept  # type: ignore[method-assign]
+    CustodianLink.canary = property(lambda self: _Canary(real_canary.fget(self), fate))  # type: ignore[assignment, attr-defined]
 
 
 def main(directory: str, phase: str, number: str, when: str) -> None:

@@ -23,13 +23,13 @@ import signal
 import sys
 from pathlib import Path
 
-from keyquorum_core.ceremony.states import State
+from keyquorum_core.ceremony.states import CeremonyState
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_custodian import enrolment
 from keyquorum_custodian.backup import restore
 from keyquorum_custodian.config import CustodianConfig
-from keyquorum_custodian.decide.records import CeremonyRow
-from keyquorum_custodian.keystore.store import Keystore, ReleaseRecord
+from keyquorum_custodian.decide.records import CeremonyRecordRow
+from keyquorum_custodian.keystore.store import Keystore, StoredRelease
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.server.serve import serve
 from keyquorum_custodian.trust.owners import load_operators
@@ -70,11 +70,11 @@ class DyingKeystore(Keystore):
 
     __slots__ = ()
 
-    def insert_ceremony(self, row: CeremonyRow, now: int) -> None:
+    def insert_ceremony(self, row: CeremonyRecordRow, now: int) -> None:
         _change("ceremony")
         super().insert_ceremony(row, now)
 
-    def move_ceremony(self, ceremony_id: str, state: State, now: int, cause: str = "") -> None:
+    def move_ceremony(self, ceremony_id: str, state: CeremonyState, now: int, cause: str = "") -> None:
         _change("ceremony")
         super().move_ceremony(ceremony_id, state, now, cause)
 
@@ -95,7 +95,7 @@ class DyingKeystore(Keystore):
         else:
             super()._commit()
 
-    def record_release(self, record: ReleaseRecord, *, counted: bool = True) -> bool:
+    def record_release(self, record: StoredRelease, *, counted: bool = True) -> bool:
         global _left
         _change("release")
         new = super().record_release(record, counted=counted)

@@ -10,7 +10,7 @@ from typing import Any
 import grpc.aio
 
 from keyquorum_core.errors import Reason
-from keyquorum_core.job.telemetry import NO_BATCH, Batch, Record, seal_records, sign_batch, worker_digest
+from keyquorum_core.job.telemetry import NO_BATCH, Batch, TelemetryEvent, seal_records, sign_batch, worker_digest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, run_job, submit
@@ -38,7 +38,7 @@ class Teller:
         """The next one."""
         now, sequence = int(time.time()), len(self.made)
         maker = self.worker.identity.public.to_bytes()
-        content = seal_records(KEY, [Record(now, "usage", {"seconds": sequence})], self.job, maker, sequence)
+        content = seal_records(KEY, [TelemetryEvent(now, "usage", {"seconds": sequence})], self.job, maker, sequence)
         members: dict[str, Any] = {
             "job_id": self.job,
             "worker": worker_digest(self.worker.identity.public),

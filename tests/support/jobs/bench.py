@@ -56,11 +56,11 @@ def folder(tmp_path):
 
 SERVICE = """
 import dataclasses, json, sys
-from keyquorum_gpu_worker.agent.keeper import ConfinedCommand, Folder, start_keeper
+from keyquorum_gpu_worker.agent.keeper import ConfinedCommand, Folder, start_watchdog
 folder = Folder.private()
 (folder.files / "code").mkdir(parents=True)
 command = ConfinedCommand(["/bin/sh", "-c", sys.argv[1]], {}, str(folder.files), [], [], None, [], True)
-with start_keeper(folder, for_command=True) as keeper, keeper.makefile("rw") as lines:
+with start_watchdog(folder, for_command=True) as keeper, keeper.makefile("rw") as lines:
     print(json.dumps({"command": dataclasses.asdict(command)}), file=lines, flush=True)
     lines.read()
 """

@@ -16,7 +16,7 @@ from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.attempt.ranks import meeting
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 
 JOB = "a" * 26
 JOB_KEY = DerivedKey(bytes(32), b"the owner has this key".ljust(32), b"")
@@ -61,7 +61,7 @@ class Board:
         own.card = own.card or request.card
         own.notes[:] = request.notes or list(own.notes)
         said = [pb.RankSaid.FromString(self.said[seat].SerializeToString()) for seat in "01"]
-        return as_claimed(pb.MeetResponse(ranks=self.lie(request.seat, said)))
+        return as_unverified(pb.MeetResponse(ranks=self.lie(request.seat, said)))
 
 
 class Rank:
@@ -70,7 +70,7 @@ class Rank:
             link=board, provider=SimpleNamespace(network=None), lease_clock=lambda: board.now, draining=lambda: False
         )
         self.stop, self._keys, self._inputs = Stop(), keys, inputs
-        job = as_claimed(pb.Job(rank=int(seat[0]), seat=seat))
+        job = as_unverified(pb.Job(rank=int(seat[0]), seat=seat))
         self.meeting = meeting.Meeting(self.around, job, DOCUMENTS, self.stop)
         self.lease = JobLease(QuorumLease(0, LeaseTerms(LEASE, 1)), self.around.lease_clock)
 

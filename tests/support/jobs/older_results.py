@@ -21,9 +21,9 @@ from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.job.artifact import binding, encrypt_stream
 from keyquorum_core.job.manifest import ArtifactDigest, peek_manifest
 from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_core.release.protocol import Leaf, make_window, sign_answer, sign_receipts, window_of
-from keyquorum_gpu_worker.attempt.holding import Holder
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_core.release.protocol import ReleaseEntry, make_window, sign_answer, sign_receipts, window_of
+from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_runtime.rpc.changes import read_question
@@ -81,8 +81,8 @@ class Site:
         worker = SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate())
         evidence = committee.evidence(worker.recipient, worker.identity)
         request = committee.worker_request(evidence, packed.manifest_envelope)
-        self.leaf, self.index, self.artifacts = Leaf.parse(request.leaf), request.inclusion.index, {}
-        end = Ending(job.job_id, worker, self.leaf.time, ())
+        self.leaf, self.index, self.artifacts = ReleaseEntry.parse(request.leaf), request.inclusion.index, {}
+        end = JobOutcome(job.job_id, worker, self.leaf.time, ())
         end.outcome, end.exit_code = "completed", 0
         for kind, purpose, data in (("log", "telemetry", b"done"), ("result", "result", bytes(1024))):
             sink, bound = io.BytesIO(), binding(job.job_id, kind, worker.identity.public.to_bytes())
@@ -161,13 +161,13 @@ class Robbed(Site):
         worker = SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate())
         evidence = committee.evidence(worker.recipient, worker.identity)
         request = committee.worker_request(evidence, envelope)  # only enters the leaf
-        leaf = Leaf.parse(request.leaf)
-        end = Ending(job, worker, leaf.time, ())
+        leaf = ReleaseEntry.parse(request.leaf)
+        end = JobOutcome(job, worker, leaf.time, ())
         end.outcome, end.exit_code = "completed", 0
         (answer := self.folder / "answer").write_bytes(b"chosen")
         owner = Reviewer(manifest.owner, manifest.owner_identity, manifest.owner_hpke)
         with (self.folder / "held").open("w+b") as sink:
-            Holder(job, manifest, [owner], {"answer": 6}, sink).seal(end, {"answer": (answer, 6, False)})
+            HeldResultWriter(job, manifest, [owner], {"answer": 6}, sink).seal(end, {"answer": (answer, 6, False)})
         encrypt_stream(log_key, io.BytesIO(b"held"), made := io.BytesIO(), binding(job, "log", end.maker))
         artifacts = {"log": log or made.getvalue(), "result": (self.folder / "held").read_bytes()}
         for kind, data in artifacts.items():

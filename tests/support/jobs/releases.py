@@ -12,7 +12,7 @@ from keyquorum_core.job.manifest import open_opening, payload
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.epochs import EpochRules
 from keyquorum_gpu_worker.coordinator.key_release import make_evidence, read_windows
@@ -51,7 +51,7 @@ class Release:
             check_confirmed=opening.confirmed,
         )
         self.ask()
-        self.leaf = Leaf.parse(self.cluster.leaf(self.job, self.document, self.evidence))
+        self.leaf = ReleaseEntry.parse(self.cluster.leaf(self.job, self.document, self.evidence))
 
     def ask(self) -> None:
         self.answers.ask(evidence=self.evidence, windows=self.challenge.windows.values())
@@ -62,8 +62,8 @@ class Release:
             share = self.cluster.share(custodian, self.job, self.leaf, self.document.hpke_key)
             self.answers.take(share, b"")
 
-    def take(self, leaf: Leaf) -> None:
-        self.answers.take_leaf(leaf.to_bytes(), self.cluster.leaf_proof(leaf.to_bytes()))
+    def take(self, leaf: ReleaseEntry) -> None:
+        self.answers.take_entry(leaf.to_bytes(), self.cluster.leaf_proof(leaf.to_bytes()))
 
 
 async def ready(owner, caller, nodes, priority=0):

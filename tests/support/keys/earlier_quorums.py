@@ -18,11 +18,11 @@ import keyquorum.aio
 from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import Identity, sign_many
-from keyquorum_core.datasets.review import Decision
+from keyquorum_core.datasets.review import ReviewDecision
 from keyquorum_core.derivation import Combiner, encode_contributions, key_check, purpose_key, root
 from keyquorum_core.job import manifest as m
 from keyquorum_core.ledger.tlog_proof import TlogProof
@@ -30,11 +30,11 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.ciphertext import NONCE_BYTES, SlotKey
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
-from keyquorum_core.release.protocol import _TERMS, Leaf, share_info, sign_answer, sign_receipts
+from keyquorum_core.release.protocol import _TERMS, ReleaseEntry, share_info, sign_answer, sign_receipts
 from keyquorum_core.release.slots import SLOT_BYTES, encode_columns
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_gpu_worker.attempt.holding import Holder
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import reviews_pb2
 from tests.support.bed import cluster as stated
@@ -51,7 +51,7 @@ LIARS = ("is-1", "no-1")
 
 
 def resign(scene, answer, liar, member, kind, change):
-    said = Statement.peek(answer.statements[liar])
+    said = LedgerStatement.peek(answer.statements[liar])
     message = kind.FromString(answer.contents[getattr(said, member)])
     change(message)
     digest = hashlib.sha256(data := message.SerializeToString()).hexdigest()
@@ -110,8 +110,15 @@ def zeros(scene, keys, rule, epoch):
         if request.epoch != epoch:
             return honest(message, **options)
         binding, to = SignedRequest(request, payload).binding(), request.owner_hpke
-        named = binding.job_id, binding.subject.hex(), hashlib.sha256(to).hexdigest(), Leaf.NO_EVIDENCE, "key-1", epoch
-        leaf = Leaf(*named, int(time.time()), "owner", slots=request.slot_count)
+        named = (
+            binding.job_id,
+            binding.subject.hex(),
+            hashlib.sha256(to).hexdigest(),
+            ReleaseEntry.NO_EVIDENCE,
+            "key-1",
+            epoch,
+        )
+        leaf = ReleaseEntry(*named, int(time.time()), "owner", slots=request.slot_count)
         events = [pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=MemoryLog(c.log, time.time).shown(leaf.to_bytes()))]
         own = Combiner(rule, binding.context())
         for name in LIARS:
@@ -161,7 +168,9 @@ def identity(scene, name):
 def invent(scene, epoch, **policy):
     """A certificate under the roster "2 of 3". It needs only the liars' keys, so they can sign it at any time."""
     c = scene.committee
-    plan = c.plan("key-1", epoch, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1, **policy))
+    plan = c.plan(
+        "key-1", epoch, kind=CeremonyKind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1, **policy)
+    )
     made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(c.quorum.seed_count)), ("ch-1",))
     return made.digest, sign_many([identity(scene, x) for x in LIARS], CERTIFICATE_TYPE, made.to_payload())
 
@@ -182,10 +191,10 @@ def with_bob(monkeypatch):
 def held(job, manifest, reviewers, text):
     """What a worker makes: the artifact, and its keys."""
     worker = SimpleNamespace(recipient=RecipientKey.generate(), identity=Identity.generate())
-    end = Ending(job, worker, int(time.time()), ())
+    end = JobOutcome(job, worker, int(time.time()), ())
     end.outcome, end.exit_code, end.log = "completed", 0, bytearray(text)
     with tempfile.TemporaryFile() as file:
-        Holder(job, manifest, reviewers, {}, file).seal(end, {})
+        HeldResultWriter(job, manifest, reviewers, {}, file).seal(end, {})
         file.seek(0)
         return file.read(), worker, end
 
@@ -196,7 +205,7 @@ async def forged_outcome(scene, manifest, signer, artifact, worker, end):
     data, envelope = m.payload(manifest), m.sign_manifest(manifest, signer)
     job, evidence = m.job_id(data), c.evidence(worker.recipient, worker.identity, measurement=bytes(48))
     digests = [hashlib.sha256(x).hexdigest() for x in (worker.recipient.public, evidence)]
-    leaf = Leaf(
+    leaf = ReleaseEntry(
         job, m.subject(data).hex(), *digests, "key-1", manifest.epoch, int(time.time()), "worker", development=True
     )
     index = (await server.sequencer.append(leaf.to_bytes(), os.urandom(16))).index
@@ -216,7 +225,7 @@ async def forged_outcome(scene, manifest, signer, artifact, worker, end):
         )
         (a,) = sign_receipts([(a, m.subject(data), leaf.hash())], c.nodes[name].identity)
         receipts.append(pb.Receipt(**asdict(a.receipt()), window_statement=w.statement))
-    opening = m.Opening(job, "0" * 32, "0" * 64, 1024, True).sign(signer)
+    opening = m.KeyCommitment(job, "0" * 32, "0" * 64, 1024, True).sign(signer)
     state = pb.Job(job_id=job, state="completed", owner=manifest.owner, key_id="key-1", epoch=manifest.epoch)
     state.manifest, state.opening = envelope, opening
     proof = TlogProof(index=index, proof=path, checkpoint=signed.encode()).encode()
@@ -230,7 +239,7 @@ def serve_review(monkeypatch, outcome, artifact):
     got = []
 
     async def decide(request, **_):
-        got.append(Decision.peek(request.envelope))
+        got.append(ReviewDecision.peek(request.envelope))
         return request
 
     async def read(request, **_):

@@ -14,7 +14,7 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate, com
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
 from keyquorum_core.ceremony.rebuild import GIFT_TYPE, REBUILD_REQUEST_TYPE, RebuildRequest, seal_gift
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
@@ -22,7 +22,7 @@ from keyquorum_core.crypto.signing import peek_payload, sign, sign_many
 from keyquorum_core.job.data_notice import POSTPONE, REGISTER, DataNotice
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
@@ -67,11 +67,11 @@ def key_request(committee, epoch, *, new_data):
         SignedRequest(request, request.payload()).binding(),
         hashlib.sha256(request.owner_hpke).hexdigest(),
     )
-    leaf = Leaf(
+    leaf = ReleaseEntry(
         job_id=binding.job_id,
         manifest_sha256=binding.subject.hex(),
         recipient_sha256=recipient,
-        evidence_sha256=Leaf.NO_EVIDENCE,
+        evidence_sha256=ReleaseEntry.NO_EVIDENCE,
         key_id="key-1",
         epoch=epoch,
         time=now,
@@ -90,7 +90,7 @@ def invented(committee, roster, epoch, liars=None):
     liars = liars or two_liars(committee)
     absent = tuple(name for name in committee.ids if name not in liars)
     before = certificate_of(committee, "key-1", 1)[1].digest
-    plan = committee.plan("key-1", epoch, kind=Kind.ROTATE, certificate=before, roster_digest=roster.digest)
+    plan = committee.plan("key-1", epoch, kind=CeremonyKind.ROTATE, certificate=before, roster_digest=roster.digest)
     plan = dataclasses.replace(plan, policy=dataclasses.replace(plan.policy, absent_at_most=len(absent)))
     seeds = {index: os.urandom(32) for index in range(plan.quorum.seed_count)}
     found = EpochCertificate(plan, tuple(commitment(plan.ceremony_id, *each) for each in seeds.items()), absent)
@@ -99,7 +99,12 @@ def invented(committee, roster, epoch, liars=None):
 
 def plant(committee, found, envelope, seeds, liars=None):
     """Offer ch-1 the epoch by a repair that no operator ordered."""
-    members = {"kind": Kind.REPAIR, "ordered_by": OrderedBy.POLICY, "certificate": found.digest, "target": "ch-1"}
+    members = {
+        "kind": CeremonyKind.REPAIR,
+        "ordered_by": OrderedBy.POLICY,
+        "certificate": found.digest,
+        "target": "ch-1",
+    }
     repair = committee.plan("key-1", found.plan.epoch, **members, quorum=found.plan.quorum, policy=found.plan.policy)
     ceremonies = committee.nodes["ch-1"].ceremonies
     request = ceremonies.propose(unsigned_plan(repair), envelope).statement

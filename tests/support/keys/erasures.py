@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 from keyquorum_coordinator.config import load_config
-from keyquorum_coordinator.ledger.changes import Changes as CoordinatorChanges
+from keyquorum_coordinator.ledger.changes import ChangeRecorder as CoordinatorChanges
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
@@ -17,9 +17,9 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
-from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.ledger.reader import Reader
-from keyquorum_custodian.transitions.kept import Kept
+from keyquorum_custodian.ledger.changes import LedgerChanges
+from keyquorum_custodian.ledger.reader import EntryReader
+from keyquorum_custodian.transitions.kept import RetainedChanges
 from tests.support.bed.cluster import next_roster
 from tests.support.ceremonies import Destroy, Make, Rebuild
 from tests.support.scenes.changes import enter, owners_change, show
@@ -73,9 +73,9 @@ async def lose_a_notice(scene, monkeypatch, backup, erasure):
     scene.running = await Running.again(config, committee)
     said = DataNotice("demo", "key-1", 1, "alice", 1000 * int(committee.clock()), REGISTER, ("ab" * 32,))
     value = Notice(owner="alice", identity=owner.public, notice=said)
-    settle, old = Reader.settle, committee.roster
+    settle, old = EntryReader.settle, committee.roster
     # No custodian learns that it is decided. Each also settles by a timer, so this must last until the next roster.
-    monkeypatch.setattr(Reader, "settle", lambda self: None if committee.roster is old else settle(self))
+    monkeypatch.setattr(EntryReader, "settle", lambda self: None if committee.roster is old else settle(self))
     await scene.running.server.changes.enter(owners_change(committee, owner, value, replaces=""))
     await scene.running.stop()
     shutil.rmtree(config.directory)
@@ -84,9 +84,11 @@ async def lose_a_notice(scene, monkeypatch, backup, erasure):
     made = continue_log(config, jobs, now=int(committee.clock()), anyway=True)
     jobs.close()
     scene.running = SimpleNamespace(config=load_config(config.directory), stop=AsyncMock())
-    leaves = Changes.leaves
-    monkeypatch.setattr(Changes, "leaves", lambda *asked: [each for each in leaves(*asked) if b'"epoch"' not in each])
-    monkeypatch.setattr(Kept, "_offers", lambda _: [])
+    leaves = LedgerChanges.leaves
+    monkeypatch.setattr(
+        LedgerChanges, "leaves", lambda *asked: [each for each in leaves(*asked) if b'"epoch"' not in each]
+    )
+    monkeypatch.setattr(RetainedChanges, "_offers", lambda _: [])
     append = CoordinatorChanges.append
 
     async def erasure_first(self, content, **how):

@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.jobs.grants.named_data import find_data
@@ -25,7 +25,7 @@ async def forge(alice, signer, folder):
 
 def everywhere(patch, header, complete=True):
     """The coordinator shows this header in every answer. Unlike the wire, this also answers for data that it lacks."""
-    honest = Connection.unary
+    honest = ClientConnection.unary
 
     async def unary(self, method, request, **options):
         if isinstance(request, DataSetName | FindDataRequest):
@@ -38,7 +38,7 @@ def everywhere(patch, header, complete=True):
                 stored.header, stored.complete = header.encoded, complete
         return answer
 
-    patch.setattr(Connection, "unary", unary)
+    patch.setattr(ClientConnection, "unary", unary)
 
 
 async def refusals_of_a_previous_owners_header(owners, folder, monkeypatch):

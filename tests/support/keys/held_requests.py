@@ -5,7 +5,7 @@ import time
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_protos.v1.coordinator_pb2 import AnswerEvent
@@ -25,7 +25,7 @@ def hold(monkeypatch, holder, name, meanwhile):
 
 
 async def rotate(scene):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
 
 
 def end(scene, profile):

@@ -13,17 +13,17 @@ from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import sign_many
-from keyquorum_core.datasets.header import Description, make_header
+from keyquorum_core.datasets.header import DataSetDescription, make_header
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job import manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service
 from keyquorum_core.operators.roster import sign_roster
-from keyquorum_core.release.protocol import Leaf, LeaseTerms, encode_share, share_info, sign_answer
+from keyquorum_core.release.protocol import LeaseTerms, ReleaseEntry, encode_share, share_info, sign_answer
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
 from keyquorum_gpu_worker.worker import Worker
@@ -40,7 +40,7 @@ from tests.support.vendor import MEASUREMENT, development_chip
 def invent(committee, key_id, epoch):
     """is-1 and no-1 certify an epoch with a lease of a week, under the committee's roster."""
     policy = KeyPolicy(absent_at_most=1, lease_seconds=604800)
-    plan = committee.plan(key_id, epoch, kind=Kind.ROTATE, certificate="0" * 64, policy=policy)
+    plan = committee.plan(key_id, epoch, kind=CeremonyKind.ROTATE, certificate="0" * 64, policy=policy)
     made = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(committee.quorum.seed_count)), ("ch-1",))
     liars = [committee.nodes[name].keystore.identity() for name in made.signers]
     return sign_many(liars, CERTIFICATE_TYPE, made.to_payload())
@@ -77,7 +77,7 @@ class EarlierQuorum:
         keys = {index: RecipientKey.generate() for index in range(self.plan.quorum.seed_count)}
         to = SealingKey("key-1", self.plan.epoch, 0, (), True, earlier, [each.public for each in keys.values()], b"")
         self.root = os.urandom(32)
-        about = Description("demo", "alice", signer.public, "service", "internal", layout="job")
+        about = DataSetDescription("demo", "alice", signer.public, "service", "internal", layout="job")
         header = make_header(about, self.root, to, signer)
         self.parts, self.inputs = header.open_parts(keys), inputs_digest([DataInput(header.encoded)])
         service = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=True)
@@ -103,7 +103,7 @@ class EarlierQuorum:
     async def stream(self, method, request, timeout):
         evidence = request.release.evidence
         recipient = EvidenceDocument.parse(evidence).hpke_key
-        leaf = Leaf(
+        leaf = ReleaseEntry(
             job_id=request.release.job_id,
             manifest_sha256=self.subject.hex(),
             recipient_sha256=hashlib.sha256(recipient).hexdigest(),

@@ -7,7 +7,7 @@ import pytest
 from sqlalchemy import delete
 
 from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, StateError
 from tests.support.bed.ceremonies import with_coordinator
 from tests.support.bed.cluster import without_repairs
@@ -31,7 +31,7 @@ async def until(holds):
 
 
 async def destroy(scene, key_id, epoch):
-    task = asyncio.create_task(scene.run(await scene.plan(Kind.DESTROY, key_id, epoch)))
+    task = asyncio.create_task(scene.run(await scene.plan(CeremonyKind.DESTROY, key_id, epoch)))
     await until(lambda: scene.approve() or task.done())
     await task
 
@@ -75,7 +75,7 @@ async def still_open(scene):
 
 
 async def without_receipt(scene):
-    await scene.run(await scene.plan(Kind.ROTATE))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     with refuses(scene, "erase", NO):
         await refusal(destroy(scene, "key-1", 1))
 

@@ -6,10 +6,10 @@ import dataclasses
 import io
 
 from keyquorum.data.key_requests import derive
-from keyquorum_coordinator.jobs.stored.leaves import submission_leaf
+from keyquorum_coordinator.jobs.stored.leaves import submission_entry
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest as manifests
-from keyquorum_custodian.decide.release.request import FirstLeaf
+from keyquorum_custodian.decide.release.request import FirstEntry
 from tests.support.bed.cluster import ABOUT, call_newest, connect, fails
 from tests.support.client_world import job_folder
 
@@ -24,7 +24,7 @@ class Job:
         manifest = committee.manifest(**{"not_after": now + 29 * DAY, **changes})
         self.committee = committee
         self.envelope = manifests.sign_manifest(manifest, committee.owner.identity)
-        self.leaf = submission_leaf(manifest, manifests.payload(manifest), written or now).to_bytes()
+        self.leaf = submission_entry(manifest, manifests.payload(manifest), written or now).to_bytes()
         self.index = committee.ledger.append(self.leaf).index
 
     def request(self, worker=None):
@@ -34,7 +34,7 @@ class Job:
             request = committee.owner_request(self.envelope)
         else:
             request = committee.worker_request(committee.evidence(*worker), self.envelope, worker[1])
-        return dataclasses.replace(request, first=FirstLeaf(self.leaf, committee.ledger.inclusion(self.index)))
+        return dataclasses.replace(request, first=FirstEntry(self.leaf, committee.ledger.inclusion(self.index)))
 
 
 def pass_time(committee, seconds):

@@ -4,7 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.legacy.epoch_lists import KIND
@@ -29,13 +29,13 @@ def open_upgraded_committee(folder, size=3):
 
 
 def keep_back_the_list_of(monkeypatch, name):
-    honest = Changes.append
+    honest = ChangeRecorder.append
 
     async def append(self, content, **how):
         if name_of(content).topic != Topic(KIND, name):
             await honest(self, content, **how)
 
-    monkeypatch.setattr(Changes, "append", append)
+    monkeypatch.setattr(ChangeRecorder, "append", append)
 
 
 def list_of(committee, name):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 
@@ -19,11 +19,11 @@ def forge(answer: StateResponse, recorded: Sequence[StateResponse], identity: Id
     answer.statements.pop("is-1", None)
     if ACCOMPLICE not in answer.statements:
         return
-    true, old = Statement.peek(answer.statements[ACCOMPLICE]), {}
+    true, old = LedgerStatement.peek(answer.statements[ACCOMPLICE]), {}
     for each in reversed(recorded):
         answer.contents.update(each.contents)
         if ACCOMPLICE in each.statements:
-            old |= {state.tag: state for state in Statement.peek(each.statements[ACCOMPLICE]).topics}
+            old |= {state.tag: state for state in LedgerStatement.peek(each.statements[ACCOMPLICE]).topics}
     topics = [old.get(each.tag, each) for each in true.topics]
     for index, digest in enumerate(true.asked[: len(topics)]):
         topics[index] = replace(topics[index], newest=digest, decided=digest)

@@ -21,7 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from grpc_status import rpc_status
 
 import keyquorum
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_local.layout import Layout
@@ -211,7 +211,7 @@ class Liar(grpc.GenericRpcHandler):
             earlier = [StateResponse.FromString(each.answers[0]) for each in tape if each.rpc in (ENTER, _STATE)]
             for answer in map(StateResponse.FromString, self._pass_on(rpc, sent, context)):
                 # A command that cannot read would never come to its change.
-                if target == _STATE or any(Statement.peek(each).asked for each in answer.statements.values()):
+                if target == _STATE or any(LedgerStatement.peek(each).asked for each in answer.statements.values()):
                     forge(answer, earlier, self.accomplice)
                 yield answer.SerializeToString()
             return

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.cluster import keys
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.epochs import epoch_topic, key_topic
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.rules import name_of
@@ -13,7 +13,7 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.operators.roster import peek_roster
-from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.requests import AdminRequests
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from tests.support.bed.committee import found_committee
 from tests.support.scenes.changes import owners_change, signed_statements
@@ -80,7 +80,7 @@ def shown(committee, certificate, note_end=lambda *_: None):
     topics = key_topic(plan.key_id), epoch_topic(plan.key_id, plan.epoch), old_key(plan.key_id)
     tags, names = tuple(sorted(each.tag for each in topics)), (plan.key_id, f"{plan.key_id}/{plan.epoch}")
     question = Question("ab" * 16, tags, (certificate.digest,), keys=names)
-    statements = Statements(roster, question, signed_statements(committee, question), {})
+    statements = LedgerStatements(roster, question, signed_statements(committee, question), {})
     profile = SimpleNamespace(quorum=roster.quorum_of(), roster_of=lambda _: roster)
     profile.has_ended, profile.note_end = lambda *_: False, note_end
     return keys._as_stated(found, statements, profile)[0].state
@@ -122,7 +122,7 @@ def show_false_log(c, before, contents, name="ch-1"):
 
 def continue_real_log(c, real, monkeypatch, name="ch-1"):
     """The admins approve what they must, and the custodian returns."""
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    monkeypatch.setattr(AdminRequests, "approved", lambda *_: True)
     real.signer, c.ledger = c.ledger.signer, real
     real.enter(c.roster_envelope)
     continue_log(c, last(real), real.contents)

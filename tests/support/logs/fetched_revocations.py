@@ -7,17 +7,17 @@ from unittest.mock import AsyncMock, Mock
 
 from keyquorum.admin.operators import revocations
 from keyquorum.cluster.changes import Reading
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
 
 
 def fetched(monkeypatch, roster, envelope, earlier=(), mark=""):
     """The coordinator shows this list, and no statement about it. A quorum states the ``mark`` of an upgrade."""
-    silence = Reading(Statements(roster, Question("0" * 32, (), (), ""), {}, {}), {})
+    silence = Reading(LedgerStatements(roster, Question("0" * 32, (), (), ""), {}, {}), {})
     stated = Reading(Mock(may_be_upgraded=lambda: bool(mark)), {})
     custodians = Mock(ask=AsyncMock(return_value=silence), read=AsyncMock(return_value=stated))
-    monkeypatch.setattr(revocations, "Changes", lambda *_: custodians)
+    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: custodians)
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=envelope)))
     profile = SimpleNamespace(roster=roster, cluster=roster.cluster, earlier={each.digest: each for each in earlier})
     return asyncio.run(revocations.fetch(connection, profile))

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.changes.owners import CipherValue
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.logs.continuations import last
@@ -21,7 +21,7 @@ def limit(c, keys, oldest):
 
 def recover(c, giver, heir, readers):
     """Operators transfer the name alice. Returns the words of ``readers``, after the waiting period."""
-    value = Transfer("alice", giver.identity.public, "alice", heir.identity.public.fingerprint, True)
+    value = OwnerTransfer("alice", giver.identity.public, "alice", heir.identity.public.fingerprint, True)
     content = sign_bulletin(value.change(c.roster, int(c.clock())), [c.operator.identity])
     c.ledger.enter(content)
     c.ledger.enter(acceptance(c, heir, content))

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.encoding.jcs import dumps
 from keyquorum_core.encoding.members import write_members
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
@@ -25,7 +25,7 @@ BEGINNING = sign_roster(FIRST, [identity("ann")])
 
 
 def any_leaf(content):
-    return Change(kind="key", topic_sha256="0" * 64, content_sha256=hashlib.sha256(content).hexdigest(), time=NOW)
+    return ChangeEntry(kind="key", topic_sha256="0" * 64, content_sha256=hashlib.sha256(content).hexdigest(), time=NOW)
 
 
 def payload_of(content):
@@ -52,13 +52,13 @@ def large_certificate(prefix, *signers):
 def strangers_transfer(committee):
     stranger = Identity.generate()
     name = "x" + stranger.public.fingerprint[:12]
-    change = Transfer(name, stranger.public, name, "ab" * 32).change(committee.roster, int(committee.clock()))
+    change = OwnerTransfer(name, stranger.public, name, "ab" * 32).change(committee.roster, int(committee.clock()))
     return sign_bulletin(change, [stranger])
 
 
 def leaves_of(contents):
     digests = (hashlib.sha256(each).hexdigest() for each in contents)
-    return [Change(kind="any", topic_sha256="0" * 64, content_sha256=each, time=1).to_bytes() for each in digests]
+    return [ChangeEntry(kind="any", topic_sha256="0" * 64, content_sha256=each, time=1).to_bytes() for each in digests]
 
 
 async def read(contents, request, **_):

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum_coordinator.config import load_config
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_coordinator.ledger.restoring import continuing
 from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
@@ -16,7 +16,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
-from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.requests import AdminRequests
 from tests.support.bed.cluster import next_roster
 from tests.support.logs.continuations import last
 from tests.support.scenes.transitions import continue_log, knowing_decided, serving, vouch
@@ -24,7 +24,7 @@ from tests.support.scenes.transitions import continue_log, knowing_decided, serv
 
 @pytest.fixture(autouse=True)
 def admins_approve_everything(monkeypatch):
-    monkeypatch.setattr(Requests, "approved", lambda *_: True)
+    monkeypatch.setattr(AdminRequests, "approved", lambda *_: True)
 
 
 def continue_honestly(committee, *rosters, **changes):
@@ -48,7 +48,7 @@ def continue_honestly(committee, *rosters, **changes):
     fanout = SimpleNamespace(
         roster=committee.roster, quorum=committee.roster.quorum_of(), links=links, ready=AsyncMock()
     )
-    contents = Contents(database, fanout, committee.clock)
+    contents = ChangeContents(database, fanout, committee.clock)
     sequencer = SimpleNamespace(latest=log.checkpoint(), leaves=AsyncMock(return_value=log._leaves[:1]), append=append)
     asyncio.run(enter_lost_changes(sequencer, fanout, contents, committee.clock.now))
     database.close()

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.cluster.profile import load_profile
-from keyquorum_core.changes.agreement import Statements
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.agreement import LedgerStatements
+from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import changes_pb2 as pb
@@ -57,7 +57,7 @@ class Echoing(Coordinator):
         answer = await super().unary(method, request)
         for name in CORRUPT if answer.statements else ():
             identity = self.committee.nodes[name].keystore.identity()
-            answer.statements[name] = Statement.peek(answer.statements[DECEIVED]).sign(identity)
+            answer.statements[name] = LedgerStatement.peek(answer.statements[DECEIVED]).sign(identity)
         return answer
 
 
@@ -67,4 +67,4 @@ def stated(committee, question, edits):
     for name, members in edits.items():
         node = committee.nodes[name]
         envelopes[name] = replace(state(node, question), **members).sign(node.keystore.identity())
-    return Statements(committee.roster, question, envelopes, {})
+    return LedgerStatements(committee.roster, question, envelopes, {})

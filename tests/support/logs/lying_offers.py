@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum_coordinator.ledger import contents as stored
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
@@ -35,8 +35,8 @@ class Scene:
         RecordRow.__table__.create(self.database.engine)
         link = SimpleNamespace(id="liar", connected=True, ledger_copies=self)
         self.fanout = SimpleNamespace(roster=self.roster, quorum=self.roster.quorum_of(), links={"liar": link})
-        self.contents = stored.Contents(self.database, self.fanout, self.clock)
-        self.changes = Changes(self, AsyncMock(), self.fanout, self.contents, self.clock)
+        self.contents = stored.ChangeContents(self.database, self.fanout, self.clock)
+        self.changes = ChangeRecorder(self, AsyncMock(), self.fanout, self.contents, self.clock)
 
     def clock(self):
         return 1_800_000_000

@@ -2,9 +2,9 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from tests.support.bed.committee import found_committee
 from tests.support.logs.roster_decisions import later, withhold
 from tests.support.scenes.changes import signed_statements
@@ -54,8 +54,8 @@ def outcome(committee, change, corrupt):
     question = Question("0" * 32, (), (digest,))
     envelopes = signed_statements(committee, question, [DECEIVED])
     for name in corrupt:
-        envelopes[name] = Statement.peek(envelopes[DECEIVED]).sign(committee.nodes[name].keystore.identity())
-    return Statements(committee.roster, question, envelopes, {}).confirmation(digest).outcome
+        envelopes[name] = LedgerStatement.peek(envelopes[DECEIVED]).sign(committee.nodes[name].keystore.identity())
+    return LedgerStatements(committee.roster, question, envelopes, {}).confirmation(digest).outcome
 
 
 def run_both(committee, fork, keys):

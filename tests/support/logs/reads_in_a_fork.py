@@ -3,7 +3,7 @@
 import asyncio
 from unittest.mock import patch
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.rules import name_of
 from tests.support.bed.direct_client import DirectConnection, DirectSession, profile_of
@@ -19,7 +19,7 @@ class Liar(Coordinator):
     """Questions go through the real client, with its warnings."""
 
     def changes(self):
-        changes = Changes(_Connection(self), profile_of(self.committee))
+        changes = ClusterChanges(_Connection(self), profile_of(self.committee))
         changes.enter = self.enter
         return changes
 

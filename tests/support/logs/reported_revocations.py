@@ -1,6 +1,6 @@
 """A revocation that custodians report as in force before they know of any decision."""
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
@@ -28,7 +28,7 @@ def revoke(c):
 def is_in_force(c, content):
     read_only(c)
     digest = name_of(content).digest
-    return ask(c, changes=[digest]).confirmation(digest, restricts=True).outcome is Outcome.IN_FORCE
+    return ask(c, changes=[digest]).confirmation(digest, restricts=True).outcome is ChangeOutcome.IN_FORCE
 
 
 def keeping_after_loss(c, content):

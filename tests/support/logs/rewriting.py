@@ -3,7 +3,7 @@
 from contextlib import ExitStack
 from functools import partial
 
-from keyquorum_core.changes.statement import Statement
+from keyquorum_core.changes.statement import LedgerStatement
 
 
 def before_next_answer(scene, rpc, meanwhile):
@@ -24,7 +24,7 @@ def restate(scene, names, change):
     """
 
     def sign_false_statement(name, signed):
-        signed.statement = change(Statement.peek(signed.statement)).sign(scene.committee.nodes[name].identity)
+        signed.statement = change(LedgerStatement.peek(signed.statement)).sign(scene.committee.nodes[name].identity)
 
     rules = ExitStack()
     for name in names:

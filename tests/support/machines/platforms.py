@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.environment.checks import check_installers, check_jail
+from keyquorum_gpu_worker.environment.checks import check_installers, check_sandbox
 from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.runner import run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
@@ -72,7 +72,7 @@ def _work(request: dict[str, Any]) -> object:
         _refuse_memory_calls()
     base = choose_base(None)
     if not request:
-        return [asdict(each) for each in check_installers(base, check_jail(base)[1])]
+        return [asdict(each) for each in check_installers(base, check_sandbox(base)[1])]
     user = choose_user(base)
     with ScratchFolder(base, user) as folder:
         (folder.work / "job.py").write_text(request["code"])

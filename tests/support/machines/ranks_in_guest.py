@@ -15,7 +15,7 @@ from ranks_on_lan import Rank, connect, run_all
 from keyquorum_core.errors import UnavailableError
 from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_gpu_worker.guest.programs import BUSYBOX
-from keyquorum_gpu_worker.network.private import Network, Peer
+from keyquorum_gpu_worker.network.private import Network, NetworkPeer
 from keyquorum_gpu_worker.network.settings import NetworkSettings
 
 IPV4, IPV6 = ("192.0.2.1", "192.0.2.2"), ("2001:db8::1", "2001:db8::2")
@@ -93,9 +93,9 @@ def main(stack):
 
     # Beside the first network, over IPv6. Only the first two ranks of the largest job exist.
     pair, key = (network(0, MAX_NODES), network(1, MAX_NODES)), secrets.token_bytes(32)
-    absent = [Peer(rank, secrets.token_bytes(32), f"[{IPV6[1]}]:9") for rank in range(2, MAX_NODES)]
+    absent = [NetworkPeer(rank, secrets.token_bytes(32), f"[{IPV6[1]}]:9") for rank in range(2, MAX_NODES)]
     for each in pair:
-        each.join([*(Peer(rank, one.public_key, one.endpoint) for rank, one in enumerate(pair)), *absent], key)
+        each.join([*(NetworkPeer(rank, one.public_key, one.endpoint) for rank, one in enumerate(pair)), *absent], key)
     seen["endpoints"] = [each.endpoint for each in pair]
     for _ in range(120):
         if 1 not in pair[0]._pulse.wait(0.5):
@@ -105,7 +105,9 @@ def main(stack):
     # Both list each other, but have different preshared keys.
     pair = network(0, 2), network(1, 2)
     for each in pair:
-        each.join([Peer(rank, one.public_key, one.endpoint) for rank, one in enumerate(pair)], secrets.token_bytes(32))
+        each.join(
+            [NetworkPeer(rank, one.public_key, one.endpoint) for rank, one in enumerate(pair)], secrets.token_bytes(32)
+        )
     port, types = int(pair[1].endpoint.rpartition(":")[2]).to_bytes(2, "big"), set()
     for _ in range(120):
         answered = 2 in types

@@ -21,7 +21,7 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail.runner import run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
-from keyquorum_gpu_worker.network.private import Network, Peer
+from keyquorum_gpu_worker.network.private import Network, NetworkPeer
 from keyquorum_gpu_worker.network.settings import NetworkSettings
 
 
@@ -91,7 +91,9 @@ class _Worker:
         return self._network.implementation
 
     def join(self, peers: list[Any], key: str) -> None:
-        self._network.join([Peer(rank, bytes.fromhex(own), place) for rank, own, place in peers], bytes.fromhex(key))
+        self._network.join(
+            [NetworkPeer(rank, bytes.fromhex(own), place) for rank, own, place in peers], bytes.fromhex(key)
+        )
 
     def wait(self, seconds: float) -> None:
         self._network.wait(seconds)

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID, ObjectIdentifier
 
-from keyquorum_core.attestation.tpm2.enrolment import Candidate
+from keyquorum_core.attestation.tpm2.enrolment import EnrolmentCandidate
 from tests.support.machines.soft_tpm import EK_ATTRIBUTES, SoftKey, soft_key
 
 __all__ = ["DAY", "EK_KINDS", "EK_USAGE", "NOW", "TPM_NAMES", "Maker", "ek_area", "key_usage", "maker", "moment"]
@@ -123,8 +123,8 @@ class Maker:
             leaf.append((self.ek_extra, True))
         return self._certificate("ek", "issuing", soft_key(self.ek_kind), self.issuing_key, leaf), issuing, root
 
-    def candidate(self) -> Candidate:
-        return Candidate(self.certificates(), ek_area(self.ek_kind), soft_key("rsa", 7).area())
+    def candidate(self) -> EnrolmentCandidate:
+        return EnrolmentCandidate(self.certificates(), ek_area(self.ek_kind), soft_key("rsa", 7).area())
 
 
 def maker(**changes: object) -> Maker:

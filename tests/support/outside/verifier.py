@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.errors import KeyquorumError
 from tests.support.outside.programs import CACHE, environment, program
 
@@ -33,7 +33,7 @@ SIGNERS = "ann ben bob alice carol dora erin mallory ch-1 ch-2 de-1 is-1 jp-1"
 
 def leaf_for(content, original):
     try:
-        return leaf_of(content, original.time)
+        return ledger_entry_of(content, original.time)
     except KeyquorumError:
         return replace(original, content_sha256=hashlib.sha256(content).hexdigest())
 

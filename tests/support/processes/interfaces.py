@@ -152,9 +152,9 @@ def _parameter(parameter: Any) -> Iterator[tuple[str, tuple[str, ...]]]:
 
 
 def _metrics() -> Iterator[tuple[str, object]]:
-    from keyquorum_admission.metrics import Metrics as AdmissionMetrics
-    from keyquorum_coordinator.metrics import Metrics as CoordinatorMetrics
-    from keyquorum_custodian.metrics import Metrics as CustodianMetrics
+    from keyquorum_admission.metrics import AdmissionMetrics
+    from keyquorum_coordinator.metrics import CoordinatorMetrics
+    from keyquorum_custodian.metrics import CustodianMetrics
 
     coordinator = CoordinatorMetrics()
     coordinator.track(SimpleNamespace(links={}), dict)  # type: ignore[arg-type]

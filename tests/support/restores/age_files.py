@@ -6,7 +6,7 @@ import io
 
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from keyquorum.data.age.plugin import Conversation
+from keyquorum.data.age.plugin import AgeConversation
 from keyquorum_core.derivation import hkdf_sha256
 
 FILE_KEY = bytes(range(16))
@@ -17,7 +17,7 @@ def age_file(stanza, plaintext):
     """``stanza`` has sealed ``FILE_KEY``."""
     header = io.BytesIO()
     header.write(b"age-encryption.org/v1\n")
-    Conversation(io.BytesIO(), header).send(*stanza.arguments, body=stanza.body)
+    AgeConversation(io.BytesIO(), header).send(*stanza.arguments, body=stanza.body)
     covered = header.getvalue() + b"---"
     mac = hmac.digest(hkdf_sha256(FILE_KEY, salt=b"", info=b"header", length=32), covered, "sha256")
     nonce = bytes(16)

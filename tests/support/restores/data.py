@@ -11,7 +11,7 @@ import pytest
 
 from keyquorum.admin.operators.revocations import successor
 from keyquorum_coordinator.data import catalogue
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.revocations import Revocation
 from keyquorum_custodian.server.calls import ledger_copies
@@ -93,7 +93,7 @@ def lie(scene, patch, topics, *, one_away=False):
 
 async def _destroy(scene: CeremonyScene, epoch: int) -> list[pb.CeremonyEvent]:
     """Each custodian's admin has approved when the coordinator asks."""
-    plan = await scene.plan(Kind.DESTROY, epoch=epoch)
+    plan = await scene.plan(CeremonyKind.DESTROY, epoch=epoch)
     for name in scene.committee.ids:
         approve(scene.committee, name, order(scene.committee, plan))
     return await scene.run(plan)

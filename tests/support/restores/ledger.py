@@ -15,7 +15,7 @@ from sqlalchemy import update
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.ledger.setup import open_log
-from keyquorum_coordinator.ledger.stores.leaf_store import LeafRow
+from keyquorum_coordinator.ledger.stores.leaf_store import LedgerEntryRow
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
@@ -103,7 +103,7 @@ class Scene:
         """What releases 0.1 and 0.2 left behind if one batch had two leaves with one request id."""
         engine = make_engine(self.config.ledger_database_url)
         with engine.begin() as connection:
-            connection.execute(update(LeafRow).where(LeafRow.number == number).values(leaf=leaf(-1)))
+            connection.execute(update(LedgerEntryRow).where(LedgerEntryRow.number == number).values(leaf=leaf(-1)))
         engine.dispose()
         with pytest.raises(RefusedError, match="does not match a checkpoint that it signed"):
             open_log(self.config, unconfirmed=True)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.custodian import THREE
 from tests.support.restores.custodians import offers
@@ -22,7 +22,7 @@ def world(tmp_path, request):
 
 def in_force(world, content):
     digest = peek_bulletin(content).digest
-    return ask(world.committee, changes=[digest]).confirmation(digest, restricts=True).outcome is Outcome.IN_FORCE
+    return ask(world.committee, changes=[digest]).confirmation(digest, restricts=True).outcome is ChangeOutcome.IN_FORCE
 
 
 def answer(world):

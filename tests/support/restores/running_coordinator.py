@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from tests.support.scenes.ceremony_scene import CeremonyScene
 from tests.support.scenes.coordinator import Running, write_roster
 from tests.support.scenes.restoring import wreck_and_restore
@@ -13,7 +13,7 @@ from tests.support.scenes.restoring import wreck_and_restore
 ME = "ch-1"
 
 
-async def restore_custodian(scene: CeremonyScene, backup: bytes, *, without: str = "") -> Node:
+async def restore_custodian(scene: CeremonyScene, backup: bytes, *, without: str = "") -> CustodianNode:
     """Restore the custodian from its backup and restart the cluster, except for one custodian that stays down."""
     committee = scene.committee
     await scene.running.stop()

@@ -6,7 +6,7 @@ import sqlite3
 from pathlib import Path
 
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.blocks.records import PREFIX, Record, RecordName
+from keyquorum_runtime.blocks.records import PREFIX, RecordName, StoreRecord
 from tests.support.scenes.coordinator import Running, Worker, claim
 
 RESULT = b"ciphertext of the result"
@@ -41,7 +41,7 @@ def records(running, kind, own_id=""):
 
 def rewrite(file, table, **columns):
     """Changes the first row of a record, as someone who can write to the store."""
-    record = Record.parse(file.read_bytes())
+    record = StoreRecord.parse(file.read_bytes())
     record.tables[table][0].update(columns)
     file.write_bytes(record.encode())
 

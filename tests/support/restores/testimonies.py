@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from keyquorum_core.backup.testimony import Testimony as Said
+from keyquorum_core.backup.testimony import RecoveryStatement as Said
 from keyquorum_core.backup.testimony import sign_testimony
 from tests.support import ceremonies
 from tests.support.ceremonies import Make

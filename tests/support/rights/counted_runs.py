@@ -6,11 +6,11 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.leaves.types import Run
 from keyquorum_core.ledger.proofs import reader_of
 from keyquorum_core.ledger.segments import cut_segment
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 
 
 def run_of(request):
-    leaf, grant = Leaf.parse(request.leaf), Grant.peek(request.data[0].grant)
+    leaf, grant = ReleaseEntry.parse(request.leaf), Grant.peek(request.data[0].grant)
     return Run(grant_id=grant.id, job_id=leaf.job_id, recipient_sha256=leaf.recipient_sha256, time=leaf.time)
 
 

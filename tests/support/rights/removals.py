@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from tests.support.scenes import transfers
 
 
@@ -16,4 +16,4 @@ def owners(tmp_path):
 def replaced(scene, name, out):
     said = scene.coordinator("issue-cert", "--role", "owner", "--name", name, "--replace", "--out", out)
     assert "spiffe://" in said
-    return Peer("demo", "owner", name, (out / f"{name}-cert.pem").read_bytes())
+    return AuthenticatedPeer("demo", "owner", name, (out / f"{name}-cert.pem").read_bytes())

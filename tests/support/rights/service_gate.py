@@ -5,7 +5,7 @@ import os
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.header import Description, make_header
+from keyquorum_core.datasets.header import DataSetDescription, make_header
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service
 from keyquorum_local.layout import SERVICES
@@ -34,7 +34,7 @@ class Scene:
         self.node, self.owner = committee.nodes["ch-1"], committee.owner.identity
         self.keys = RecipientKey.generate(), Identity.generate()
         self.decide_by(policies.ALLOW_ALL + SERVICES)
-        about = Description("demo", "alice", self.owner.public, "service", "internal", layout="job")
+        about = DataSetDescription("demo", "alice", self.owner.public, "service", "internal", layout="job")
         self.header = make_header(about, os.urandom(32), sealing_key_of(committee), self.owner)
         self.envelope = self.service()
 

@@ -11,7 +11,7 @@ import pytest
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_core.changes.owners import ListedService, ServiceValue
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -41,7 +41,9 @@ class Owners:
 
     async def transfer(self, giver, heir, *, by_operators=False):
         committee, now = self.committee, int(time.time())
-        value = Transfer(giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators)
+        value = OwnerTransfer(
+            giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators
+        )
         signer = committee.operator if by_operators else giver
         content = sign_bulletin(value.change(committee.roster, now), [signer.identity])
         digest, quorum = name_of(content).digest, [node.identity for node in committee.nodes.values()][:2]

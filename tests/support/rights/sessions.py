@@ -9,12 +9,12 @@ import pytest
 from keyquorum.admin.transfers import TransferMethods
 from keyquorum.data.store import Store
 from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation, LedgerStatements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import RefusedError
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 from tests.support.scenes.changes import ask, enter, signed_statements
 from tests.support.scenes.transfers import Scene
 
@@ -42,9 +42,9 @@ def session_of(scene, keys, stored):
 
     async def entered(change, restricts):
         enter(scene.committee, change)
-        return Confirmation(Outcome.IN_FORCE, {}, applied=True)
+        return Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
 
-    answer = as_claimed(StoredDataSet(header=stored.encoded))
+    answer = as_unverified(StoredDataSet(header=stored.encoded))
     connection = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer), changing=asyncio.Lock())
     return SimpleNamespace(
         connection=lambda role: connection,
@@ -78,7 +78,7 @@ def by_name(scene, keys, sent):
 def client(committee, names):
     def reading(question):
         contents = {name_of(each).digest: each for each in committee.ledger.contents.values()}
-        found = Statements(committee.roster, question, signed_statements(committee, question, names), {})
+        found = LedgerStatements(committee.roster, question, signed_statements(committee, question, names), {})
         return SimpleNamespace(statements=found, content=lambda stated: contents[stated.digest])
 
     async def read(topics, changes=(), contents=False):

@@ -20,7 +20,7 @@ from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.key_request import delegate_sha256, peek_request, sign_key_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.workloads import audience
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.trust.review import DocumentReview
@@ -93,7 +93,7 @@ class Team(DataScene):
             "development": bool(evidence),
             "delegate_sha256": delegate_sha256(signed),
         }
-        leaf = Leaf(**members | changes).to_bytes()
+        leaf = ReleaseEntry(**members | changes).to_bytes()
         return self.committee.logged(ReleaseRequest(envelope, evidence, leaf, data=inputs))
 
     def asks(self, keys, header=None, grant=b"", leaf=(), **changes):

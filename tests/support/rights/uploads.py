@@ -10,7 +10,7 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest
-from keyquorum_core.datasets.header import Description, make_header
+from keyquorum_core.datasets.header import DataSetDescription, make_header
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.rpc import guard
@@ -25,7 +25,7 @@ def header_of(key="shelf", epoch=2, signer=ALICE, **changes):
     about = {"name": "cohort", "body_size": BLOCK_BYTES + 1000, "body_sha256": body_digest(DIGESTS)} | changes
     to = SimpleNamespace(key_id=key, epoch=epoch, publics=[RecipientKey.generate().public])
     return make_header(
-        Description(CLUSTER, "alice", signer.public, classification="research", **about), bytes(32), to, signer
+        DataSetDescription(CLUSTER, "alice", signer.public, classification="research", **about), bytes(32), to, signer
     )
 
 

@@ -8,8 +8,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from keyquorum_admission.config import Settings, parse_config
-from keyquorum_admission.review import Answer, Seat, answer
+from keyquorum_admission.config import AdmissionSettings, parse_config
+from keyquorum_admission.review import AdmissionAnswer, Webhook, answer
 
 __all__ = [
     "APP_IMAGE",
@@ -71,7 +71,7 @@ _TEMPLATES = {
 }
 
 
-def settings(text: str = CONFIG) -> Settings:
+def settings(text: str = CONFIG) -> AdmissionSettings:
     return parse_config(text.encode(), Path("/etc/keyquorum-admission"))[1]
 
 
@@ -134,18 +134,18 @@ def review(
     return {"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request}
 
 
-def ask(seat: Seat, of: dict[str, Any] | bytes, with_settings: Settings | None = None) -> Answer:
+def ask(seat: Webhook, of: dict[str, Any] | bytes, with_settings: AdmissionSettings | None = None) -> AdmissionAnswer:
     body = of if isinstance(of, bytes) else json.dumps(of).encode()
     return answer(with_settings or settings(), seat, body)
 
 
-def rules(given: Answer) -> set[str]:
+def rules(given: AdmissionAnswer) -> set[str]:
     """Return the codes of a refusal. There are none if the answer allows the request."""
     assert given.document["response"]["allowed"] is (not given.findings and given.error is None)
     return {str(each.rule) for each in given.findings}
 
 
-def patch_of(given: Answer) -> list[dict[str, Any]]:
+def patch_of(given: AdmissionAnswer) -> list[dict[str, Any]]:
     response = given.document["response"]
     if "patch" not in response:
         return []
@@ -154,9 +154,11 @@ def patch_of(given: Answer) -> list[dict[str, Any]]:
     return operations
 
 
-def completed(of: dict[str, Any], by_namespace: bool = False, with_settings: Settings | None = None) -> dict[str, Any]:
+def completed(
+    of: dict[str, Any], by_namespace: bool = False, with_settings: AdmissionSettings | None = None
+) -> dict[str, Any]:
     """The object after mutation, with the patch applied as an API server would."""
-    given = ask(Seat.MUTATE_REQUIRED if by_namespace else Seat.MUTATE, review(of), with_settings)
+    given = ask(Webhook.MUTATE_REQUIRED if by_namespace else Webhook.MUTATE, review(of), with_settings)
     assert given.document["response"]["allowed"], given.findings or given.error
     return apply_patch(of, patch_of(given))
 

@@ -9,17 +9,17 @@ from typing import Any
 
 from keyquorum_core.leaves.types import (
     NOTHING,
-    Alarm,
+    AlarmEntry,
     Ceremony,
-    Drill,
+    DrillEntry,
     JobDenied,
     JobSubmitted,
-    Result,
-    Revocation,
-    RosterInUse,
-    Telemetry,
+    ResultEntry,
+    RevocationEntry,
+    RosterInUseEntry,
+    TelemetryEntry,
 )
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 
 __all__ = ["a_month"]
 
@@ -41,7 +41,7 @@ def a_month(end: int, jobs: int = 120) -> list[bytes]:
     start = end - 31 * DAY
     policy = {"policy_sha256": digest("policy"), "policy_version": 3, "decision_sha256": digest("decision")}
     out = [
-        RosterInUse(
+        RosterInUseEntry(
             roster_sha256=digest("roster"), roster_version=4, custodians=5, expires_at=end + 300 * DAY, time=start
         ).to_bytes()
     ]
@@ -80,8 +80,8 @@ def _job(dice: random.Random, number: int, when: int, policy: dict[str, Any]) ->
     ]
     development = dice.random() < 0.03
     evidence = digest("evidence", number % 6, development)
-    for recipient, seen in (("owner", Leaf.NO_EVIDENCE), ("worker", evidence)):
-        intent = Leaf(
+    for recipient, seen in (("owner", ReleaseEntry.NO_EVIDENCE), ("worker", evidence)):
+        intent = ReleaseEntry(
             job_id(number), digest("manifest", number), digest("recipient", number, recipient), seen, key, 1, when + 9,
             recipient, recipient == "worker" and development,
         )  # fmt: skip
@@ -95,7 +95,7 @@ def _job(dice: random.Random, number: int, when: int, policy: dict[str, Any]) ->
                 ).to_bytes()
             )  # fmt: skip
     out.append(
-        Telemetry(
+        TelemetryEntry(
             job_id=job_id(number), worker_sha256=digest("worker", number), evidence_sha256=evidence, sequence=0,
             previous_sha256=NOTHING, statement_sha256=digest("telemetry", number), content_sha256=digest("c", number),
             records=dice.randrange(5, 60), last=True, development=development, time=when + 300,
@@ -103,7 +103,7 @@ def _job(dice: random.Random, number: int, when: int, policy: dict[str, Any]) ->
     )  # fmt: skip
     failed = dice.random() < 0.05
     out.append(
-        Result(
+        ResultEntry(
             job_id=job_id(number), outcome="failed" if failed else "completed", reason="JOB_FAILED" if failed else "",
             statement_sha256=digest("statement", number), evidence_sha256=evidence,
             result_sha256=digest("result", number), log_sha256=digest("log", number), development=development,
@@ -117,10 +117,10 @@ def _middle(when: int) -> list[bytes]:
     """Return the leaves of events that happen about once a month."""
     return [
         *(
-            Drill(drill=name, passed=ms < 9999, report_sha256=digest(name), duration_ms=ms, time=when).to_bytes()
+            DrillEntry(drill=name, passed=ms < 9999, report_sha256=digest(name), duration_ms=ms, time=when).to_bytes()
             for name, ms in (("custodian-down", 1840), ("jurisdiction-lost", 2210), ("coordinator-killed", 60_000))
         ),
-        Alarm(alarm="log-stalled", seat="custodian/is-1", evidence_sha256=digest("alarm"), time=when + 200).to_bytes(),
+        AlarmEntry(alarm="log-stalled", seat="custodian/is-1", evidence_sha256=digest("alarm"), time=when + 200).to_bytes(),
         Ceremony(
             ceremony_id=digest("rotate")[:32], kind="rotate", key_id="genome", epoch=2, plan_sha256=digest("rp"),
             roster_sha256=digest("roster"), certificate_sha256=digest("rc"), reason="", time=when + 300,
@@ -129,7 +129,7 @@ def _middle(when: int) -> list[bytes]:
             ceremony_id=digest("rotate", 2)[:32], kind="rotate", key_id="payroll", epoch=2, plan_sha256=digest("rp", 2),
             roster_sha256=digest("roster"), certificate_sha256=NOTHING, reason="TIMEOUT", time=when + 400,
         ).to_bytes(),
-        Revocation(
+        RevocationEntry(
             target="hardware", subject_sha256=digest("chip"), document_sha256=digest("revocations"), document_version=2,
             time=when + 500,
         ).to_bytes(),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from keyquorum_core.backup.file import BackedEpoch, BackupOpening, BackupStatement
-from keyquorum_core.backup.testimony import Known, KnownEpoch, Testimony
+from keyquorum_core.backup.testimony import CustodianKnowledge, KnownEpoch, RecoveryStatement
 
 __all__ = ["OPENING", "STATEMENT", "TESTIMONY"]
 
@@ -24,13 +24,13 @@ STATEMENT = BackupStatement(
     body_sha256="02" * 32,
     body_bytes=4096,
 )
-TESTIMONY = Testimony(
+TESTIMONY = RecoveryStatement(
     custodian="de-1",
     subject="ch-1",
     nonce="0d" * 32,
     time=1_800_000_002,
     restored=False,
-    known=Known(
+    known=CustodianKnowledge(
         roster_version=2,
         roster_digest="5e" * 32,
         epochs={("demo", 3): KnownEpoch("retired", "0a" * 32, 1_799_999_000)},

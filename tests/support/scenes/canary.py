@@ -15,7 +15,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combiner
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job import manifest as manifests
-from keyquorum_core.release.protocol import Leaf, open_share
+from keyquorum_core.release.protocol import ReleaseEntry, open_share
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support.bed.clock import Clock
@@ -59,12 +59,12 @@ class CanaryScene:
             owner_hpke=asks.recipient.public,
         )
         payload = manifests.payload(signed)
-        leaf = Leaf(
+        leaf = ReleaseEntry(
             job_id=manifests.job_id(payload),
             manifest_sha256=manifests.subject(payload).hex(),
             recipient="owner",
             recipient_sha256=hashlib.sha256(asks.recipient.public).hexdigest(),
-            evidence_sha256=Leaf.NO_EVIDENCE,
+            evidence_sha256=ReleaseEntry.NO_EVIDENCE,
             key_id=key_id,
             epoch=epoch,
             time=int(self.clock()),
@@ -78,7 +78,7 @@ class CanaryScene:
     ) -> tuple[derivation.Combination, dict[str, KeyquorumError]]:
         """Ask all custodians. Return what the owner combines from their answers, and the refusals by custodian."""
         asks = self.drill if key_id == CANARY else self.committee.owner
-        leaf = Leaf.parse(request.leaf)
+        leaf = ReleaseEntry.parse(request.leaf)
         payload = manifests.open_manifest(request.manifest, asks.identity.public)[1]
         combiner = Combiner(self.committee.quorum, derivation.context(key_id, epoch, "job", manifests.subject(payload)))
         refusals: dict[str, KeyquorumError] = {}

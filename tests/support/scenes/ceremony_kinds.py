@@ -11,7 +11,7 @@ from typing import Any
 from keyquorum_coordinator.storage.rosters import keep_roster
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import NO_EPOCH, OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.operators.roster import peek_roster
 from tests.support.ceremonies import Destroy, Make, Rebuild, free_epoch, leave_behind
@@ -72,13 +72,15 @@ def _next(committee: Committee) -> Make:
 
 
 STAGES = {
-    Kind.GENERATE: Stage(_generated, _first, (1,)),
-    Kind.ROTATE: Stage(_generated, _next, (1,)),
-    Kind.REPAIR: Stage(_stale, lambda committee: Rebuild(committee, "key-1", 2, LOST), (1, 2)),
-    Kind.REPLACE: Stage(
-        _another_in_its_place, lambda committee: Rebuild(committee, "key-1", 1, LOST, kind=Kind.REPLACE), (1,)
+    CeremonyKind.GENERATE: Stage(_generated, _first, (1,)),
+    CeremonyKind.ROTATE: Stage(_generated, _next, (1,)),
+    CeremonyKind.REPAIR: Stage(_stale, lambda committee: Rebuild(committee, "key-1", 2, LOST), (1, 2)),
+    CeremonyKind.REPLACE: Stage(
+        _another_in_its_place, lambda committee: Rebuild(committee, "key-1", 1, LOST, kind=CeremonyKind.REPLACE), (1,)
     ),
-    Kind.DESTROY: Stage(_rotated, lambda committee: Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY), (2,)),
+    CeremonyKind.DESTROY: Stage(
+        _rotated, lambda committee: Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY), (2,)
+    ),
 }
 
 

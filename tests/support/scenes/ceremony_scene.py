@@ -14,7 +14,7 @@ import pytest
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.derivation import root
 from keyquorum_core.errors import KeyquorumError, UnavailableError
@@ -113,17 +113,19 @@ class CeremonyScene:
     async def ceremonies(self, key_id: str = "") -> list[pb.Ceremony]:
         return list((await self.operator.keys.ListCeremonies(pb.ListCeremoniesRequest(key_id=key_id))).ceremonies)
 
-    async def plan(self, kind: Kind, key_id: str = "key-1", epoch: int = 0, **changes: Any) -> CeremonyPlan:
+    async def plan(self, kind: CeremonyKind, key_id: str = "key-1", epoch: int = 0, **changes: Any) -> CeremonyPlan:
         """Return a plan for an epoch of the key, based on the epoch's certificate. The default is the newest epoch."""
         found = next(each for each in await self.epochs(key_id) if epoch in (0, each.epoch))
         certificate = EpochCertificate.parse(peek_payload(found.certificate, CERTIFICATE_TYPE, "certificate"))
         before = certificate.plan
-        number = found.epoch + 1 if kind in (Kind.GENERATE, Kind.ROTATE) else found.epoch
+        number = found.epoch + 1 if kind in (CeremonyKind.GENERATE, CeremonyKind.ROTATE) else found.epoch
         members = {
             "kind": kind,
             "certificate": certificate.digest,
             "policy": before.policy,
-            "quorum": before.quorum if kind not in (Kind.GENERATE, Kind.ROTATE) else self.committee.quorum,
+            "quorum": before.quorum
+            if kind not in (CeremonyKind.GENERATE, CeremonyKind.ROTATE)
+            else self.committee.quorum,
         }
         return self.committee.plan(key_id, number, before.suite, **{**members, **changes})
 

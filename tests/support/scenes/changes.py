@@ -3,7 +3,7 @@
 import secrets
 
 from keyquorum_core.changes import decided
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import Acceptance
@@ -73,4 +73,4 @@ def ask(committee, topics=(), changes=(), names=None, history=""):
     """The verified statements of these custodians."""
     tags = tuple(sorted(each.tag for each in topics))
     question = Question(secrets.token_hex(16), tags, tuple(sorted(changes)), history)
-    return Statements(committee.roster, question, signed_statements(committee, question, names), {})
+    return LedgerStatements(committee.roster, question, signed_statements(committee, question, names), {})

@@ -32,8 +32,8 @@ from keyquorum_core.crypto.signing import Identity, peek_payload, sign
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import (
     ArtifactDigest,
+    KeyCommitment,
     Manifest,
-    Opening,
     Resources,
     ResultStatement,
     Subject,
@@ -44,7 +44,7 @@ from keyquorum_core.job.manifest import (
 )
 from keyquorum_core.leaves.types import NO_POLICY, JobSubmitted
 from keyquorum_core.operators.roster import Roster, sign_roster
-from keyquorum_core.release.protocol import WINDOW_TYPE, Window
+from keyquorum_core.release.protocol import WINDOW_TYPE, WindowStatement
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc
@@ -92,7 +92,7 @@ class Owner:
         return job_id(payload(manifest)), sign_manifest(manifest, self.identity)
 
     def opening(self, job: str, bundle: bytes) -> bytes:
-        opening = Opening(job, secrets.token_hex(16), hashlib.sha256(bundle).hexdigest(), len(bundle), True)
+        opening = KeyCommitment(job, secrets.token_hex(16), hashlib.sha256(bundle).hexdigest(), len(bundle), True)
         return opening.sign(self.identity)
 
 
@@ -104,7 +104,7 @@ class Worker:
     recipient: RecipientKey = field(default_factory=RecipientKey.generate)
 
     def evidence(self, statements: Iterable[bytes]) -> bytes:
-        windows = [Window.parse(peek_payload(each, WINDOW_TYPE, "window")) for each in statements]
+        windows = [WindowStatement.parse(peek_payload(each, WINDOW_TYPE, "window")) for each in statements]
         return evidence_document(
             {window.custodian: (window.window, window.nonce_bytes) for window in windows},
             hpke_key=self.recipient.public,

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
-from keyquorum_coordinator.drills.engine import Drills, Event
+from keyquorum_coordinator.drills.engine import DrillEngine, TimelineEvent
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC, load_drill_key
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -35,7 +35,7 @@ class DrillScene(CeremonyScene):
     """A committee of five, any three of which are a quorum."""
 
     @property
-    def drills(self) -> Drills:
+    def drills(self) -> DrillEngine:
         return self.running.server.drills
 
     @property
@@ -58,7 +58,7 @@ class DrillScene(CeremonyScene):
         events = await self.follow(Order(secrets.token_hex(16), kind, key_id, *documents))
         return DrillReport.verify(events[-1].report, self.keys.identity.public)
 
-    async def follow(self, order: Order) -> list[Event]:
+    async def follow(self, order: Order) -> list[TimelineEvent]:
         async with aclosing(self.drills.run(order)) as events:
             return [event async for event in events]
 

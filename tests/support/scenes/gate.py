@@ -11,7 +11,7 @@ import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee
@@ -30,7 +30,7 @@ def gates(folder: Path) -> Iterator[tuple[Committee, Clock]]:
     committee.close()
 
 
-def refused(node: Node, request: ReleaseRequest, check: str, reason: Reason) -> KeyquorumError:
+def refused(node: CustodianNode, request: ReleaseRequest, check: str, reason: Reason) -> KeyquorumError:
     """Assert that ``check`` refuses ``request`` with ``reason``, and that the custodian's state is unchanged (G8)."""
     before = release_count(node.keystore)
     with pytest.raises(KeyquorumError) as caught:
@@ -42,7 +42,7 @@ def refused(node: Node, request: ReleaseRequest, check: str, reason: Reason) -> 
 
 
 def evidence_refused(
-    committee: Committee, node: Node, evidence: bytes, reason: Reason, envelope: bytes | None = None
+    committee: Committee, node: CustodianNode, evidence: bytes, reason: Reason, envelope: bytes | None = None
 ) -> KeyquorumError:
     return refused(node, committee.worker_request(evidence, envelope), "recipient", reason)
 

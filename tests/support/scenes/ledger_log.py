@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.ledger.log import Entry, Log
+from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import encode_log_key, load_log_key
 from keyquorum_core.ledger.compact import CompactRange
@@ -39,7 +39,7 @@ def make_config(folder: Path, **changes: Any) -> CoordinatorConfig:
     return config
 
 
-def make_log(folder: Path, **changes: Any) -> tuple[CoordinatorConfig, Log]:
+def make_log(folder: Path, **changes: Any) -> tuple[CoordinatorConfig, TransparencyLog]:
     """A new log."""
     config = make_config(folder, **changes)
     create_ledger(config, load_log_key(config.path(config.log_key)), now=NOW)
@@ -54,11 +54,11 @@ def request(number: int) -> tuple[bytes, bytes]:
     return b"request %d" % number, leaf(number)
 
 
-def add(log: Log, *numbers: int) -> list[Entry]:
+def add(log: TransparencyLog, *numbers: int) -> list[LogPosition]:
     """Append the leaves with these numbers; each must be given a place."""
     entries = []
     for entry in log.add([request(number) for number in numbers]):
-        assert isinstance(entry, Entry), entry
+        assert isinstance(entry, LogPosition), entry
         entries.append(entry)
     return entries
 
@@ -70,7 +70,7 @@ class HandedOut:
     places: dict[int, int] = field(default_factory=dict)
     roots: dict[int, bytes] = field(default_factory=dict)
 
-    def take(self, number: int, entry: Entry, keys: LogKeys) -> None:
+    def take(self, number: int, entry: LogPosition, keys: LogKeys) -> None:
         """Verify an entry, check it against the earlier ones, and record it."""
         size, root = entry.checkpoint.checkpoint.size, entry.checkpoint.checkpoint.root
         if size not in self.roots:
@@ -80,7 +80,7 @@ class HandedOut:
         assert self.places.setdefault(number, entry.index) == entry.index, "a leaf has two places"
         assert self.roots.setdefault(size, root) == root, "two trees of one size"
 
-    def check(self, log: Log) -> None:
+    def check(self, log: TransparencyLog) -> None:
         """Assert that the log extends every checkpoint handed out, and has every leaf once, at the promised index."""
         last = log.latest.checkpoint
         for size, root in self.roots.items():
@@ -92,7 +92,7 @@ class HandedOut:
         assert len(set(leaves)) == len(leaves), "a leaf stands twice"
 
 
-def all_leaves(log: Log) -> list[bytes]:
+def all_leaves(log: TransparencyLog) -> list[bytes]:
     """Every leaf, read as a reader does, from the bundles; verified against tiles and the latest root."""
     last = log.latest.checkpoint
     out: list[bytes] = []

@@ -14,7 +14,7 @@ from keyquorum_core.operators.roster import Roster, sign_roster
 from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.release.policy import KeptTime
+from keyquorum_custodian.release.policy import RetainedTime
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.roster_files import install, read_next
 from tests.support.custodian import PASSPHRASE, Committee
@@ -51,7 +51,7 @@ def offline(committee: Committee, custodian: str) -> Iterator[OperatorRecovery]:
     """Open only the keystore, like the command does with ``--offline --yes``. The keystore must not be open already."""
     store = Keystore.open(load_config(committee.directory(custodian)).keystore, PASSPHRASE)
     try:
-        yield OperatorRecovery(store, KeptTime(committee.clock, store), lambda _now: None)
+        yield OperatorRecovery(store, RetainedTime(committee.clock, store), lambda _now: None)
     finally:
         store.close()
 

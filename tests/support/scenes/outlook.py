@@ -8,14 +8,14 @@ from types import SimpleNamespace
 
 from keyquorum.admin.status.keys import KeysStatus
 from keyquorum.admin.status.prospects import judge
-from keyquorum.admin.status.stated import Stated
+from keyquorum.admin.status.stated import StatusStatements
 from keyquorum.data.key_requests import make_request
 from keyquorum.data.sealed.sealing import describe
-from keyquorum_coordinator.jobs.stored.leaves import submission_leaf
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_coordinator.jobs.stored.leaves import submission_entry
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.changes.transfers import Transfer, retired
+from keyquorum_core.changes.transfers import OwnerTransfer, retired
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
@@ -28,16 +28,16 @@ from keyquorum_core.job.service import Service, revocation_id
 from keyquorum_core.leaves.types import NO_POLICY, Run
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
-from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.decide.release.request import FirstLeaf
+from keyquorum_core.release.protocol import ReleaseEntry
+from keyquorum_custodian.decide.release.request import FirstEntry
 from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.outlook.verdicts import Verdicts
+from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_custodian.server.calls.advice import AdviceService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_local.layout import SERVICES
 from keyquorum_protos.v1 import coordinator_pb2, outlook_pb2
-from keyquorum_runtime.outlook.prospects import Outlooks
+from keyquorum_runtime.outlook.prospects import DryRuns
 from keyquorum_runtime.rpc.changes import question_message
 from tests.support import policies
 from tests.support.bed.clock import Clock
@@ -164,7 +164,7 @@ class World:
         committee, bob = self.committee, save_keys(self.committee.folder, "bob", "owner")
         for name in committee.ids:
             self.admit(name, "bob")
-        value = Transfer("hospital", self.hospital.identity.public, "bob", bob.identity.public.fingerprint)
+        value = OwnerTransfer("hospital", self.hospital.identity.public, "bob", bob.identity.public.fingerprint)
         content = sign_bulletin(value.change(committee.roster, int(self.clock())), [self.hospital.identity])
         enter(committee, content, acceptance(committee, bob, content))
         return bob
@@ -225,7 +225,7 @@ class World:
         payload = manifest.payload(signed)
         listed = ListedService(revocation_id(manifest.subject(payload)), signed.not_after)
         self._change(self.alice, ServiceValue, name=name, services=(listed,))
-        first = self.committee.ledger.append(submission_leaf(signed, payload, now, NO_POLICY).to_bytes()).index
+        first = self.committee.ledger.append(submission_entry(signed, payload, now, NO_POLICY).to_bytes()).index
         subject = outlook_pb2.Subject(kind="service", id=manifest.job_id(payload), owner="alice", name=name)
         subject.key_id, subject.epoch, subject.not_after = KEY, self.epoch, signed.not_after
         envelope, grant = manifest.sign_manifest(signed, self.alice.identity), granted and granted.grant
@@ -258,7 +258,7 @@ class World:
 
         async def ask(name, node):
             if name not in self._services:
-                verdicts = Verdicts(node)
+                verdicts = VerdictCache(node)
                 self._services[name] = AdviceService(node, on_the_spot, verdicts), LedgerCopiesService(node, verdicts)
             advice, copies = self._services[name]
             lacks = await advice.ShowSubjects(outlook_pb2.ShowSubjectsRequest(handles=message.handles), None)
@@ -277,12 +277,12 @@ class World:
         """The prospects by their ids, as a client finds them."""
         question, envelopes, attached = answers or self.answers()
         committee, said = self.committee, coordinator_pb2.ClusterStatusResponse(now=int(self.clock()), **coordinator)
-        statements = Statements(committee.roster, question, envelopes, {})
-        stated = Stated(committee.quorum, statements, attached, {})
+        statements = LedgerStatements(committee.roster, question, envelopes, {})
+        stated = StatusStatements(committee.quorum, statements, attached, {})
         profile = SimpleNamespace(roster=committee.roster, quorum=committee.quorum, earlier={})
         keys = asyncio.run(KeysStatus().updated(said, None, profile, {}, stated, patient=False))
         claimed = [each.subject.SerializeToString() for each in self.things] if claimed is None else claimed
-        outlooks = Outlooks(committee.roster, statements, attached, claimed)
+        outlooks = DryRuns(committee.roster, statements, attached, claimed)
         return {each.id: each for each in judge(outlooks, keys.custodians, keys.keys, said).prospects}
 
     # -- real attempts -------------------------------------------------------------------------------------------------
@@ -304,13 +304,13 @@ class World:
         request = replace(self._to_worker(envelope, data=options.data_sets, egress=options.egress), data=thing.inputs)
         if thing.first:
             ledger = self.committee.ledger
-            request = replace(request, first=FirstLeaf(ledger._leaves[thing.first], ledger.inclusion(thing.first)))
+            request = replace(request, first=FirstEntry(ledger._leaves[thing.first], ledger.inclusion(thing.first)))
         refusals = {}
         served = self._release(request, refusals)
         # As a coordinator does: it enters the run if only that is missing.
         waiting = [name for name, why in refusals.items() if why == ("runs", Reason.LEDGER_UNWITNESSED)]
         if self.committee.quorum.is_qualified(waiting):
-            leaf = Leaf.parse(request.leaf)
+            leaf = ReleaseEntry.parse(request.leaf)
             self.committee.ledger.append(
                 Run(
                     grant_id=thing.grant.id, job_id=leaf.job_id, recipient_sha256=leaf.recipient_sha256, time=leaf.time

@@ -12,10 +12,10 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_custodian.backup.create import write_backup
 from keyquorum_custodian.backup.history import History
-from keyquorum_custodian.backup.restore import Restored, restore
+from keyquorum_custodian.backup.restore import RestoredCustodian, restore
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.trust.owners import load_operators
 from tests.support.custodian import PASSPHRASE, Committee, equip
 
@@ -44,7 +44,7 @@ def back_up_without_changes(committee: Committee, custodian: str) -> bytes:
         return back_up(committee, custodian)
 
 
-def restored(committee: Committee, custodian: str, backup: bytes) -> Restored:
+def restored(committee: Committee, custodian: str, backup: bytes) -> RestoredCustodian:
     """Restore the backup into the custodian's folder. The old folder is first moved to ``ID.old``."""
     folder, operators = committee.directory(custodian), committee.folder / "operators.json"
     if folder.exists():
@@ -89,7 +89,7 @@ def enrol(committee: Committee, card: RosterCustodian, prefix: str = "") -> None
         (rosters / f"{committee.roster.version}.json").write_bytes(committee.roster_envelope)
 
 
-def wreck_and_restore(committee: Committee, custodian: str, backup: bytes = b"") -> Restored:
+def wreck_and_restore(committee: Committee, custodian: str, backup: bytes = b"") -> RestoredCustodian:
     """Back up (unless ``backup`` is given), destroy, restore, and enrol the new card. Leaves all custodians closed."""
     backup = backup or back_up(committee, custodian)
     committee.close()
@@ -98,7 +98,7 @@ def wreck_and_restore(committee: Committee, custodian: str, backup: bytes = b"")
     return made
 
 
-def approve(node: Node) -> None:
+def approve(node: CustodianNode) -> None:
     """Approve the restore as the custodian's admin."""
     (row,) = node.ceremonies.approvals.pending()
     assert row.kind == "restore"

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from keyquorum.data.key_requests import make_request
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_custodian.release.gate import ReleaseRequest
 
 
@@ -25,10 +25,10 @@ def logged(committee, request, signer=None, **leaf):
         binding.job_id,
         binding.subject.hex(),
         recipient.hexdigest(),
-        Leaf.NO_EVIDENCE,
+        ReleaseEntry.NO_EVIDENCE,
         request.key_id,
         request.epoch,
     )
-    made = replace(Leaf(*named, int(committee.clock()), "owner", slots=request.slot_count), **leaf)
+    made = replace(ReleaseEntry(*named, int(committee.clock()), "owner", slots=request.slot_count), **leaf)
     envelope = sign_key_request(request, signer or committee.owner.identity)
     return committee.logged(ReleaseRequest(envelope, b"", made.to_bytes()))

@@ -12,7 +12,7 @@ from keyquorum_core.changes.owners import (
 )
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
@@ -23,7 +23,7 @@ from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.cli.owners import owner_add
-from keyquorum_custodian.trust.delivery import Delivery
+from keyquorum_custodian.trust.delivery import DocumentDelivery
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.layout import SERVICES
@@ -100,7 +100,7 @@ class Scene(DataScene):
 
     def announce(self, giver=None, heir=None, *, by_operators=False, name="hospital", entered=True):
         giver, heir = giver or self.hospital, heir or self.bob
-        value = Transfer(name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators)
+        value = OwnerTransfer(name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators)
         before = self.node.changes.newest(value.topic)
         change = value.change(self.committee.roster, int(self.committee.clock()), before.digest if before else "")
         content = sign_bulletin(change, [(self.committee.operator if by_operators else giver).identity])
@@ -160,7 +160,7 @@ class Scene(DataScene):
     def deliver(self, *on_board, hidden_from=()):
         for name, node in self.committee.nodes.items():
             shown = [] if name in hidden_from else [each.encode() for each in on_board]
-            delivery = Delivery.__new__(Delivery)  # without a connection to a board
+            delivery = DocumentDelivery.__new__(DocumentDelivery)  # without a connection to a board
             delivery._config, delivery._review = node.config, DocumentReview(node.config)
             delivery._memory = JoiningStore(node.config.directory)
             delivery._install_owners(Register("demo", None, [], shown, 0))

@@ -103,7 +103,9 @@ def serving(committee, names=None):
 def knowing_decided(committee, content):
     digest = name_of(content).digest
     indexes = {name: node.changes.index_of(digest) for name, node in committee.nodes.items()}
-    return {n for n, index in indexes.items() if index is not None and index < committee.nodes[n].changes.decided_size}
+    return {
+        n for n, index in indexes.items() if index is not None and index < committee.nodes[n].changes.committed_size
+    }
 
 
 def asked(node, kind):

@@ -12,7 +12,7 @@ from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.store import Alarm, LedgerStore
+from keyquorum_custodian.ledger.store import LedgerStore, StoredAlarm
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.ledger import OlderVouchers
 from tests.support.ledger import MemoryLog
@@ -38,7 +38,7 @@ class Scene:
         self.path = path
         self.keystore = keystore
         self.log = MemoryLog(LOG, self.clock, COSIGNERS)
-        self.heard: list[Alarm] = []
+        self.heard: list[StoredAlarm] = []
         self.witness = self.restart()
 
     def clock(self) -> float:

@@ -8,7 +8,7 @@ from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.evidence import WindowNonce
 from keyquorum_core.attestation.identities import identities_in
 from keyquorum_core.attestation.inventory import Inventory
-from keyquorum_core.attestation.naming import Claimed, claims_development
+from keyquorum_core.attestation.naming import UnverifiedEvidence, claims_development
 from keyquorum_core.attestation.reference import ReferenceValues
 from keyquorum_core.attestation.registers import registers_of
 from keyquorum_core.collateral.bundle import CollateralBundle
@@ -45,7 +45,10 @@ seen = {
     "objection": objection,
     "registers": sorted(registers_of(sent, appraisal)),
     "identities": [str(each) for each in identities_in(sent)],
-    "revocable": [bool(TARGETS["hardware"].fullmatch(f"toy:{CHIP}")), Claimed(document).hardware("toy", CHIP)],
+    "revocable": [
+        bool(TARGETS["hardware"].fullmatch(f"toy:{CHIP}")),
+        UnverifiedEvidence(document).hardware("toy", CHIP),
+    ],
     "inspected": shown(document, development=True)["items"][0]["measurement"],
 }
 json.dump(seen, sys.stdout)

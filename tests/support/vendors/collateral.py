@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.collateral.folder import Folder
-from keyquorum.admin.collateral.refresh import Round
+from keyquorum.admin.collateral.folder import CollateralFolder
+from keyquorum.admin.collateral.refresh import RefreshRound
 from keyquorum.admin.collateral.web import Web
 from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.evidence import EvidenceDocument
@@ -65,8 +65,8 @@ class Scene:
     def refresh(self, force=False):
         self.services.configure(self.path, self.appointment)
         self.services.asked.clear()
-        folder = Folder(self.path)
-        made = Round(folder, Web(folder, self.clock, self.sleep), SIGNER, BY, force=force)
+        folder = CollateralFolder(self.path)
+        made = RefreshRound(folder, Web(folder, self.clock, self.sleep), SIGNER, BY, force=force)
         made.run()
         return made
 

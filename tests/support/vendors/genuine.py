@@ -27,7 +27,7 @@ from keyquorum_core.offline.verdicts.nitro import judge_nitro
 from keyquorum_core.offline.verdicts.nvidia import judge_nvidia_gpu
 from keyquorum_core.offline.verdicts.tdx import judge_tdx
 from keyquorum_core.offline.verdicts.tpm2 import judge_tpm2
-from keyquorum_core.offline.verdicts.verdict import Verdict, judge_sev_snp
+from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict, judge_sev_snp
 from tests.support import vendor
 from tests.support.machines import soft_tpm
 from tests.support.vendors import intel_vendor, nitro_vendor, nvidia
@@ -44,17 +44,17 @@ class Genuine:
 
     type: str
     parts: Parts
-    judge_then: Callable[[Parts, int], Verdict]
+    judge_then: Callable[[Parts, int], EvidenceVerdict]
     """Judges parts at a moment (unix seconds)."""
     now: int
     """A time at which the evidence is acceptable."""
     unsigned: Mapping[str, Sequence[range]] = field(default_factory=dict)
     """For each part, the bytes that no signature or digest covers. Parts that are not listed are fully covered."""
 
-    def judge(self, parts: Parts) -> Verdict:
+    def judge(self, parts: Parts) -> EvidenceVerdict:
         return self.judge_then(parts, self.now)
 
-    def with_part(self, name: str, data: bytes) -> Verdict:
+    def with_part(self, name: str, data: bytes) -> EvidenceVerdict:
         """The verdict with one part replaced."""
         return self.judge({**self.parts, name: data})
 
@@ -63,7 +63,7 @@ def _moment(text: str) -> int:
     return int(datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp())
 
 
-def _snp(parts: Parts, now: int, *, own: bool) -> Verdict:
+def _snp(parts: Parts, now: int, *, own: bool) -> EvidenceVerdict:
     endorsements = [parts[each] for each in ("vek", "intermediate", "root") if each in parts]
     reference = vendor.reference_values().section("sev-snp") if own else None
     return judge_sev_snp(parts["report"], endorsements, now=now, reference=reference)
@@ -106,7 +106,7 @@ def tdx_reference_json() -> dict[str, object]:
     }
 
 
-def _tdx(parts: Parts, now: int, *, own: bool) -> Verdict:
+def _tdx(parts: Parts, now: int, *, own: bool) -> EvidenceVerdict:
     return judge_tdx(parts["quote"], parts["collateral"], now=now, reference=tdx_reference() if own else None)
 
 
@@ -141,7 +141,7 @@ def _around_strings(collateral: bytes) -> Mapping[str, Sequence[range]]:
     return {"collateral": (*ranges, range(at, len(collateral)))}
 
 
-def _tpm2(parts: Parts, now: int, *, template: Tpm2Evidence, enrolled: frozenset[str]) -> Verdict:
+def _tpm2(parts: Parts, now: int, *, template: Tpm2Evidence, enrolled: frozenset[str]) -> EvidenceVerdict:
     bank, size = template.bank, len(next(iter(template.pcrs.values())))
     values = [parts["pcrs"][at : at + size] for at in range(0, len(parts["pcrs"]), size)]
     evidence = Tpm2Evidence(
@@ -189,7 +189,7 @@ def real_tpm2() -> Genuine:
     return Genuine("tpm2", _tpm_parts(evidence), partial(_tpm2, template=evidence, enrolled=enrolled), 0)
 
 
-def _gpu(parts: Parts, now: int, *, own: bool) -> Verdict:
+def _gpu(parts: Parts, now: int, *, own: bool) -> EvidenceVerdict:
     endorsements = [data for name, data in parts.items() if name != "report"]
     reference = NvidiaReferenceValues.parse(nvidia.reference_json()) if own else None
     return judge_nvidia_gpu(parts["report"], endorsements, now=now, reference=reference)
@@ -234,7 +234,7 @@ def _outside_signature(rim: bytes) -> Sequence[range]:
     return range(rim.index(b"<SoftwareIdentity")), range(signature.start(), signed_info), range(end, len(rim))
 
 
-def _nitro(parts: Parts, now: int, *, own: bool) -> Verdict:
+def _nitro(parts: Parts, now: int, *, own: bool) -> EvidenceVerdict:
     return judge_nitro(parts["document"], now=now, reference=nitro_reference() if own else None)
 
 

@@ -5,11 +5,11 @@ from unittest.mock import create_autospec
 import pytest
 
 from keyquorum_coordinator.api.acting import Acting
-from keyquorum_coordinator.api.delegates import Delegates
-from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_coordinator.api.delegates import DelegateAccess
+from keyquorum_coordinator.ledger.heirs import NameHolders
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.workloads import WORKLOAD
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 BAD = "lab/../alice"
 
@@ -20,8 +20,8 @@ BAD = "lab/../alice"
     ids=["a workload", "a workload that names no team", "an owner", "an owner's own name"],
 )
 async def test_a_bad_name_is_refused_before_it_is_looked_up(role, caller, name):
-    heirs, delegates = create_autospec(Heirs, instance=True), create_autospec(Delegates, instance=True)
+    heirs, delegates = create_autospec(NameHolders, instance=True), create_autospec(DelegateAccess, instance=True)
     with pytest.raises(MalformedError) as caught:
-        await Acting(heirs, delegates)(Peer("demo", role, caller), name, "/keyquorum.v1.Jobs/List")
+        await Acting(heirs, delegates)(AuthenticatedPeer("demo", role, caller), name, "/keyquorum.v1.Jobs/List")
     assert (caught.value.reason, caught.value.message) == (Reason.MALFORMED, "bad name to act for")
     assert heirs.mock_calls == delegates.mock_calls == []

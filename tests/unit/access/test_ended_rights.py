@@ -7,8 +7,8 @@ from keyquorum_core.changes import waiting
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger
 from keyquorum_core.changes.epochs import judge_erasure
 from keyquorum_core.changes.owners import Withdrawal
-from keyquorum_core.changes.rules import leaf_of, name_of
-from keyquorum_core.changes.transfers import Acceptance, Transfer, retired
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
+from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer, retired
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
@@ -24,7 +24,7 @@ BOB = identity("bob").public
 def ledger_with(*contents):
     ledger = Ledger()
     for content in (sign_roster(FIRST, [identity("ann")]), *contents):
-        assert ledger.enter(leaf_of(content, NOW), content)[0] == "ok"
+        assert ledger.enter(ledger_entry_of(content, NOW), content)[0] == "ok"
     return ledger
 
 
@@ -50,7 +50,7 @@ def test_a_revoked_roster_erases_nothing_even_if_its_custodians_have_read_the_re
     ids=["an earlier roster", "their roster"],
 )
 def test_operators_transfer_nothing_after_the_revocation_of_their_roster(roster, outcome):
-    order = Transfer("alice", ALICE, "bob", BOB.fingerprint, by_operators=True).change(FIRST, NOW)
+    order = OwnerTransfer("alice", ALICE, "bob", BOB.fingerprint, by_operators=True).change(FIRST, NOW)
     quorum = map(identity, EVERYONE[:2])
     ledger = ledger_with(
         revocations(1, [("roster", roster)]),

@@ -18,7 +18,7 @@ from keyquorum_core.job.manifest import ResultStatement, peek_manifest, sign_man
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos.v1.advice_pb2 import ForeseeResponse
 from keyquorum_runtime.rpc.errors import to_status
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from tests.support.fakes.fake_custodian import CLUSTER, FakeCommittee
 from tests.support.jobs.artifacts import OUTPUT, Scene
 from tests.support.jobs.deletions import job_deletion
@@ -27,7 +27,7 @@ from tests.support.rights.key_requests import REQUEST
 from tests.support.scenes.coordinator import Owner, Running, new_job
 
 TEAM, BOB = Owner("alice"), Identity.generate()
-ALICE, WORKER = Peer(CLUSTER, "owner", "alice"), Peer(CLUSTER, "worker", "w1")
+ALICE, WORKER = AuthenticatedPeer(CLUSTER, "owner", "alice"), AuthenticatedPeer(CLUSTER, "worker", "w1")
 ONLY_THE_TEAM = (Reason.DELEGATION, "a delegate cannot do this for alice")
 
 

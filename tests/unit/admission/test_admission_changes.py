@@ -4,7 +4,7 @@ import copy
 
 import pytest
 
-from keyquorum_admission.review import Seat
+from keyquorum_admission.review import Webhook
 from keyquorum_core.errors import MalformedError
 from tests.support.samples.admission import (
     CONFIG,
@@ -49,10 +49,10 @@ def pod_from(template):
 def admitted(asked, with_settings, old=None):
     """The object as it is stored, after both webhooks."""
     operation = "UPDATE" if old else "CREATE"
-    mutated = ask(Seat.MUTATE, review(asked, operation, old), with_settings)
+    mutated = ask(Webhook.MUTATE, review(asked, operation, old), with_settings)
     assert rules(mutated) == set()
     made = apply_patch(asked, patch_of(mutated))
-    assert rules(ask(Seat.VALIDATE, review(made, operation, old), with_settings)) == set()
+    assert rules(ask(Webhook.VALIDATE, review(made, operation, old), with_settings)) == set()
     return made
 
 
@@ -103,11 +103,11 @@ def test_the_replica_set_of_a_deployment_keeps_its_template(stored):
     asked["metadata"]["ownerReferences"] = OWNERS
     assert admitted(asked, NEW) == asked
     asked["spec"]["template"]["spec"]["hostPID"] = True
-    assert rules(ask(Seat.VALIDATE, review(asked), NEW)) == {"HOST"}
+    assert rules(ask(Webhook.VALIDATE, review(asked), NEW)) == {"HOST"}
 
 
 def test_a_pod_that_claims_a_controller_is_judged_like_any_other():
-    assert rules(ask(Seat.VALIDATE, review(pod_from(completed(pod()))), NEW)) >= {"IMAGE", "RUNTIME_CLASS"}
+    assert rules(ask(Webhook.VALIDATE, review(pod_from(completed(pod()))), NEW)) >= {"IMAGE", "RUNTIME_CLASS"}
 
 
 def test_a_running_pod_with_a_withdrawn_worker_can_be_labelled_but_gets_no_other_image():
@@ -116,7 +116,7 @@ def test_a_running_pod_with_a_withdrawn_worker_can_be_labelled_but_gets_no_other
     after["metadata"]["annotations"]["controller.kubernetes.io/pod-deletion-cost"] = "-1"
     assert admitted(after, NEW, before) == after
     after["spec"]["containers"][0]["image"] = "registry.example/other@" + WORKER_DIGEST
-    assert "IMAGE" in rules(ask(Seat.VALIDATE, review(after, "UPDATE", before), NEW))
+    assert "IMAGE" in rules(ask(Webhook.VALIDATE, review(after, "UPDATE", before), NEW))
 
 
 def test_chosen_resources_last_until_the_configured_ones_change():
@@ -129,7 +129,7 @@ def test_chosen_resources_last_until_the_configured_ones_change():
 
 
 def test_an_own_container_is_refused_with_both_ways_out():
-    (finding,) = ask(Seat.VALIDATE, review(completed(pod(containers=[OWN])))).findings
+    (finding,) = ask(Webhook.VALIDATE, review(completed(pod(containers=[OWN])))).findings
     assert (finding.rule, finding.field) == ("UNGATED", "spec.containers[0]")
     assert "compute.secure/service" in finding.message
     assert "containers: []" in finding.message
@@ -167,7 +167,9 @@ def test_only_worker_and_agent_get_the_device(asked, name, runtime_class, device
 def test_an_own_container_cannot_take_the_device(path, mounted, broken):
     asked = service(volumes=[{"name": "mine", "hostPath": {"path": path}}])
     asked["spec"]["containers"][0]["volumeMounts"] = [{"name": mounted, "mountPath": "/d"}] if mounted else []
-    assert rules(ask(Seat.VALIDATE, review(completed(asked, with_settings=settings(ROOT))), settings(ROOT))) == broken
+    assert (
+        rules(ask(Webhook.VALIDATE, review(completed(asked, with_settings=settings(ROOT))), settings(ROOT))) == broken
+    )
 
 
 def test_devices_in_the_configuration():
@@ -185,9 +187,9 @@ def test_only_the_worker_is_unconfined_for_namespaces():
     made = admitted(pod(), allowing)
     context = made["spec"]["containers"][0]["securityContext"]
     assert context["seccompProfile"] == context["appArmorProfile"] == {"type": "Unconfined"}
-    assert "PRIVILEGE" in rules(ask(Seat.VALIDATE, review(made)))
+    assert "PRIVILEGE" in rules(ask(Webhook.VALIDATE, review(made)))
     context["privileged"] = True
-    assert rules(ask(Seat.VALIDATE, review(made), allowing)) == {"WORKER"}
+    assert rules(ask(Webhook.VALIDATE, review(made), allowing)) == {"WORKER"}
     assert "Unconfined" not in str(admitted(service(), allowing))
 
 
@@ -202,7 +204,7 @@ def test_an_own_container_cannot_make_a_node_for_the_device(among, dropped, resu
     context = made["spec"][among][-1]["securityContext"]
     assert context == {"runAsUser": 0, "capabilities": {"drop": result}}
     context["capabilities"]["drop"] = ["NET_RAW", "CAP_MKNOD"]  # containerd adds the prefix itself
-    assert rules(ask(Seat.VALIDATE, review(made), settings(ROOT))) == {"PRIVILEGE"}
+    assert rules(ask(Webhook.VALIDATE, review(made), settings(ROOT))) == {"PRIVILEGE"}
 
 
 @pytest.mark.parametrize(
@@ -214,9 +216,9 @@ def test_only_the_worker_gets_a_device_for_jobs_and_only_if_the_settings_say_so(
     assert made["spec"]["volumes"][-1] == {"name": f"keyquorum-{name}", "hostPath": {"path": path}}
     assert path not in str(admitted(service(), allowing))
     without = settings(CONFIG.replace("[worker]", "[worker]\nnamespaces = true"))
-    assert rules(ask(Seat.VALIDATE, review(made), without)) == {"WORKER"}
+    assert rules(ask(Webhook.VALIDATE, review(made), without)) == {"WORKER"}
     made["spec"]["volumes"][-1]["hostPath"]["path"] = "/"
-    assert rules(ask(Seat.VALIDATE, review(made), allowing)) == {"WORKER"}
+    assert rules(ask(Webhook.VALIDATE, review(made), allowing)) == {"WORKER"}
     with pytest.raises(MalformedError, match="needs namespaces"):
         settings(CONFIG.replace("[worker]", "[worker]\nnodes = true"))
 
@@ -226,4 +228,4 @@ def test_an_indexed_job_may_add_its_index_and_no_other_variable(name, found):
     made = admitted(pod(), settings(CONFIG))
     field = {"apiVersion": "v1", "fieldPath": "metadata.labels['batch.kubernetes.io/job-completion-index']"}
     made["spec"]["containers"][0]["env"].append({"name": name, "valueFrom": {"fieldRef": field}})
-    assert rules(ask(Seat.VALIDATE, review(made), settings(CONFIG))) == found
+    assert rules(ask(Webhook.VALIDATE, review(made), settings(CONFIG))) == found

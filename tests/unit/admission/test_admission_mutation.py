@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from keyquorum_admission.pods.mutate import complete
 from keyquorum_admission.pods.patch import Patch
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_admission.pods.workloads import WORKLOADS, workload
-from keyquorum_admission.review import Seat
+from keyquorum_admission.review import Webhook
 from tests.support.samples.admission import (
     APP_IMAGE,
     CONFIG,
@@ -115,8 +115,8 @@ def test_a_compliant_object_passes_once_it_is_mutated_and_mutation_is_idempotent
     case: tuple[dict[str, Any], bool],
 ) -> None:
     of, by_namespace = case
-    mutating = Seat.MUTATE_REQUIRED if by_namespace else Seat.MUTATE
-    validating = Seat.VALIDATE_REQUIRED if by_namespace else Seat.VALIDATE
+    mutating = Webhook.MUTATE_REQUIRED if by_namespace else Webhook.MUTATE
+    validating = Webhook.VALIDATE_REQUIRED if by_namespace else Webhook.VALIDATE
     after = completed(of, by_namespace)
     assert rules(ask(validating, review(after))) == set()
     again = ask(mutating, review(after))
@@ -151,7 +151,7 @@ def test_mutation_only_adds(case: tuple[dict[str, Any], bool]) -> None:
 def test_the_patch_does_what_the_product_says_it_does(case: tuple[dict[str, Any], bool]) -> None:
     """The product's own result, which `check` judges, equals the result of applying the patch as the RFC says."""
     of, by_namespace = case
-    asked = workload(Node(of, ""), of["apiVersion"], of["kind"])
+    asked = workload(JsonNode(of, ""), of["apiVersion"], of["kind"])
     patch, findings = complete(SETTINGS, asked, None, by_namespace)
     assert not findings
     assert apply_patch(of, patch.operations) == patch.document
@@ -211,19 +211,19 @@ def test_the_workers_arguments_are_ones_that_it_takes() -> None:
 
 def test_what_contradicts_is_refused_and_not_overwritten() -> None:
     plain = pod(runtimeClassName="runc")
-    assert rules(ask(Seat.MUTATE, review(plain))) == {"RUNTIME_CLASS"}
+    assert rules(ask(Webhook.MUTATE, review(plain))) == {"RUNTIME_CLASS"}
     elsewhere = pod(nodeSelector={"amd.feature.node.kubernetes.io/snp": "false"})
-    assert rules(ask(Seat.MUTATE, review(elsewhere))) == {"NODE_SELECTOR"}
+    assert rules(ask(Webhook.MUTATE, review(elsewhere))) == {"NODE_SELECTOR"}
 
 
 def test_what_need_not_attest_is_left_alone() -> None:
     for of in (pod(marked=False), wrap("Deployment", pod(marked=False))):
-        for seat in (Seat.MUTATE, Seat.VALIDATE):
+        for seat in (Webhook.MUTATE, Webhook.VALIDATE):
             assert ask(seat, review(of)).document["response"] == {"uid": review(of)["request"]["uid"], "allowed": True}
 
 
 def test_a_dry_run_gets_the_same_answer() -> None:
-    assert ask(Seat.MUTATE, review(pod(), dryRun=True)).document == ask(Seat.MUTATE, review(pod())).document
+    assert ask(Webhook.MUTATE, review(pod(), dryRun=True)).document == ask(Webhook.MUTATE, review(pod())).document
 
 
 def test_a_patch_escapes_names_and_copies_values() -> None:
@@ -242,8 +242,8 @@ def test_a_patch_escapes_names_and_copies_values() -> None:
 def test_a_worker_that_needs_root_starts_in_a_pod_that_forbids_root() -> None:
     as_root = settings(CONFIG.replace("run_as_user = 65532", "run_as_user = 0"))
     asked = pod(securityContext={"runAsNonRoot": True})
-    made = apply_patch(asked, patch_of(ask(Seat.MUTATE, review(asked), as_root)))
+    made = apply_patch(asked, patch_of(ask(Webhook.MUTATE, review(asked), as_root)))
     context = made["spec"]["containers"][-1]["securityContext"]
     assert (context["runAsUser"], context["runAsNonRoot"], context["capabilities"]) == (0, False, {"drop": ["ALL"]})
-    assert rules(ask(Seat.VALIDATE, review(made), as_root)) == set()
-    assert rules(ask(Seat.VALIDATE, review(made))) == {"WORKER"}
+    assert rules(ask(Webhook.VALIDATE, review(made), as_root)) == set()
+    assert rules(ask(Webhook.VALIDATE, review(made))) == {"WORKER"}

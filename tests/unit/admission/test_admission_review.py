@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum_admission.review import MAX_REVIEW, Seat
+from keyquorum_admission.review import MAX_REVIEW, Webhook
 from tests.support.samples.admission import UID, ask, completed, pod, review, wrap
 
 
@@ -65,7 +65,7 @@ def changed(path: str, value: Any) -> dict[str, Any]:
     ],
 )
 def test_a_bad_field_is_named(path: str, value: Any, field: str, expected: str) -> None:
-    given = ask(Seat.VALIDATE, changed(path, value))
+    given = ask(Webhook.VALIDATE, changed(path, value))
     response = given.document["response"]
     assert (response["uid"], response["allowed"]) == (UID, False)
     assert response["status"]["code"] == 400
@@ -76,7 +76,7 @@ def test_a_bad_field_is_named(path: str, value: Any, field: str, expected: str) 
 
 
 def test_an_update_needs_the_object_before() -> None:
-    given = ask(Seat.VALIDATE, review(completed(pod()), "UPDATE"))
+    given = ask(Webhook.VALIDATE, review(completed(pod()), "UPDATE"))
     assert "bad field request.oldObject" in given.document["response"]["status"]["message"]
 
 
@@ -90,7 +90,7 @@ def test_an_update_needs_the_object_before() -> None:
     ],
 )
 def test_what_cannot_be_judged_is_denied(asked: dict[str, Any], what: str) -> None:
-    for seat in Seat:
+    for seat in Webhook:
         response = ask(seat, asked).document["response"]
         assert (response["allowed"], response["status"]["reason"]) == (False, "UNSUPPORTED")
         assert what in response["status"]["message"]
@@ -99,30 +99,30 @@ def test_what_cannot_be_judged_is_denied(asked: dict[str, Any], what: str) -> No
 def test_members_of_a_newer_api_server_are_ignored() -> None:
     asked = review(completed(pod()), brandNew={"a": [1]})
     asked["another"] = True
-    assert ask(Seat.VALIDATE, asked).document["response"]["allowed"]
+    assert ask(Webhook.VALIDATE, asked).document["response"]["allowed"]
 
 
-@pytest.mark.parametrize("seat", [Seat.MUTATE, Seat.VALIDATE])
+@pytest.mark.parametrize("seat", [Webhook.MUTATE, Webhook.VALIDATE])
 @pytest.mark.parametrize("value", [2**53, 2**63 - 1, -(2**63), 10**100])
-def test_integers_of_any_size_are_accepted(seat: Seat, value: int) -> None:
+def test_integers_of_any_size_are_accepted(seat: Webhook, value: int) -> None:
     given = ask(seat, review(pod(marked=False, terminationGracePeriodSeconds=value)))
     assert given.outcome == "allowed"
 
 
 def test_bounds() -> None:
     asked = json.dumps(review(completed(pod()))).encode()
-    assert ask(Seat.VALIDATE, asked + b" " * (MAX_REVIEW - len(asked))).document["response"]["allowed"]
-    assert ask(Seat.VALIDATE, asked + b" " * (MAX_REVIEW - len(asked) + 1)).status == 413
+    assert ask(Webhook.VALIDATE, asked + b" " * (MAX_REVIEW - len(asked))).document["response"]["allowed"]
+    assert ask(Webhook.VALIDATE, asked + b" " * (MAX_REVIEW - len(asked) + 1)).status == 413
     deep: Any = {}
     for _ in range(70):
         deep = {"f:a": deep}
-    assert ask(Seat.VALIDATE, changed("request.object.metadata.managedFields", deep)).status == 400
+    assert ask(Webhook.VALIDATE, changed("request.object.metadata.managedFields", deep)).status == 400
 
 
 def test_a_refusal_names_everything_up_to_a_bound() -> None:
     many = completed(pod())
     many["spec"]["initContainers"] = [{"name": f"i{number}", "image": "x"} for number in range(200)]
-    status = ask(Seat.VALIDATE, review(many)).document["response"]["status"]
+    status = ask(Webhook.VALIDATE, review(many)).document["response"]["status"]
     assert (status["code"], status["reason"]) == (403, "Forbidden")
     assert "and 392 more" in status["message"]
     assert len(status["details"]["causes"]) == 64
@@ -132,7 +132,7 @@ def test_a_refusal_names_everything_up_to_a_bound() -> None:
 def test_what_others_wrote_cannot_move_a_terminal() -> None:
     asked = completed(pod(runtimeClassName="kata-qemu-snp"))
     asked["spec"]["runtimeClassName"] = "\x1b[2Jrunc"
-    assert "\x1b" not in ask(Seat.VALIDATE, review(asked)).document["response"]["status"]["message"]
+    assert "\x1b" not in ask(Webhook.VALIDATE, review(asked)).document["response"]["status"]["message"]
 
 
 values = st.recursive(
@@ -156,7 +156,7 @@ def test_any_value_anywhere_gets_an_answer(data: st.DataObject) -> None:
             at[key] = data.draw(values)
             break
         at = at[key]
-    for seat in Seat:
+    for seat in Webhook:
         given = ask(seat, copy.deepcopy(asked))
         response = given.document["response"]
         assert given.status == 200
@@ -167,6 +167,6 @@ def test_any_value_anywhere_gets_an_answer(data: st.DataObject) -> None:
 @pytest.mark.slow
 @given(st.binary(max_size=200))
 def test_any_bytes_get_an_answer(data: bytes) -> None:
-    given = ask(Seat.VALIDATE, data)
+    given = ask(Webhook.VALIDATE, data)
     assert given.document["response"]["allowed"] is False
     assert given.status in (400, 413)

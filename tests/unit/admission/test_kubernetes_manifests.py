@@ -11,7 +11,7 @@ import yaml
 
 from keyquorum_admission.config import parse_config
 from keyquorum_admission.manifests import judge_manifest, read_manifests
-from keyquorum_admission.review import Seat
+from keyquorum_admission.review import Webhook
 from tests.support.samples.admission import completed, pod, wrap
 
 FOLDER = Path(__file__).resolve().parents[3] / "deploy" / "kubernetes" / "manifests"
@@ -92,7 +92,7 @@ def test_webhooks_fail_closed_and_cannot_be_walked_around() -> None:
 
 def test_every_seat_is_asked_at_the_service_that_is_there() -> None:
     service, deployment = of_kind("Service")[0], of_kind("Deployment")[0]
-    assert {hook["clientConfig"]["service"]["path"] for hook in webhooks()} == {f"/v1/{seat}" for seat in Seat}
+    assert {hook["clientConfig"]["service"]["path"] for hook in webhooks()} == {f"/v1/{seat}" for seat in Webhook}
     for hook in webhooks():
         asked = hook["clientConfig"]["service"]
         assert (asked["name"], asked["namespace"]) == (service["metadata"]["name"], service["metadata"]["namespace"])

@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.make import Commitments, EpochCertificate, PartsHea
 from keyquorum_core.ceremony.parts import CeremonyKey
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan, new_ceremony_id
 from keyquorum_core.ceremony.rebuild import RebuildRequest
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.derivation import hkdf_sha256
 from keyquorum_core.encoding.transcript import H, H_each, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
@@ -256,7 +256,7 @@ COMMITMENTS = Commitments(
     "cd" * 32, "ch-1", {10: b"\x0a" * 32, 9: b"\x09" * 32}, {"fr-1": "02" * 32, "ch-1": "03" * 32}
 )
 CERTIFICATE = EpochCertificate(PLAN, tuple(bytes([i]) * 32 for i in range(3)))
-ROTATION = dataclasses.replace(PLAN, kind=Kind.ROTATE, epoch=2, certificate="ef" * 32)
+ROTATION = dataclasses.replace(PLAN, kind=CeremonyKind.ROTATE, epoch=2, certificate="ef" * 32)
 LACKING = EpochCertificate(ROTATION, CERTIFICATE.commitments, ("de-1",))
 
 
@@ -373,14 +373,14 @@ def test_commitments_repeated_or_out_of_order_are_refused() -> None:
         {"certificate": "ab" * 32},
         {"certificate": "AB"},
         {"target": "ch-1"},
-        {"kind": Kind.ROTATE},
-        {"kind": Kind.ROTATE, "certificate": "ab" * 32},
-        {"kind": Kind.ROTATE, "epoch": 2},
-        {"kind": Kind.DESTROY},
-        {"kind": Kind.DESTROY, "certificate": "ab" * 32, "target": "ch-1"},
-        {"kind": Kind.REPAIR, "certificate": "ab" * 32},
-        {"kind": Kind.REPAIR, "certificate": "ab" * 32, "target": "nobody"},
-        {"kind": Kind.REPLACE, "certificate": "ab" * 32, "target": "ch-1", "ordered_by": "policy"},
+        {"kind": CeremonyKind.ROTATE},
+        {"kind": CeremonyKind.ROTATE, "certificate": "ab" * 32},
+        {"kind": CeremonyKind.ROTATE, "epoch": 2},
+        {"kind": CeremonyKind.DESTROY},
+        {"kind": CeremonyKind.DESTROY, "certificate": "ab" * 32, "target": "ch-1"},
+        {"kind": CeremonyKind.REPAIR, "certificate": "ab" * 32},
+        {"kind": CeremonyKind.REPAIR, "certificate": "ab" * 32, "target": "nobody"},
+        {"kind": CeremonyKind.REPLACE, "certificate": "ab" * 32, "target": "ch-1", "ordered_by": "policy"},
         {"key_id": "Demo"},
         {"key_id": ""},
         {"epoch": 0},

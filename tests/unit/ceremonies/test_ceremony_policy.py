@@ -15,7 +15,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind, State
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
@@ -136,7 +136,9 @@ def test_a_schedule_is_permitted_as_such_and_by_no_operator(
 def test_a_new_epoch_for_another_rule_is_a_rotation_too(committee: Committee, install: Install) -> None:
     install(rules("destroy", "true"))
     _, present = certificate_of(committee, KEY, 2)
-    anew = Make(committee, committee.plan(KEY, 3, kind=Kind.GENERATE, certificate=present.digest, policy=POLICY))
+    anew = Make(
+        committee, committee.plan(KEY, 3, kind=CeremonyKind.GENERATE, certificate=present.digest, policy=POLICY)
+    )
     denied(anew.propose_one, ME)
     # A key's first epoch replaces no epoch, so it is not a rotation.
     Make(committee, committee.plan("key-2", policy=POLICY)).propose_one(ME)
@@ -177,7 +179,7 @@ def test_consents_under_earlier_policies_erase_nothing(committee: Committee) -> 
     stricter = dataclasses.replace(peek_bulletin(first), version=2, body=body, replaces=name_of(first).digest)
     committee.commit(sign_bulletin(stricter, [committee.operator.identity]), destroy.erasure)
     denied(destroy.erase_one, ME)
-    assert committee.open(ME).keystore.ceremony(destroy.id).state is State.PROPOSED
+    assert committee.open(ME).keystore.ceremony(destroy.id).state is CeremonyState.PROPOSED
     assert derived(committee, 1)
 
 
@@ -210,7 +212,7 @@ def test_policies_are_asked_again_before_a_certificate_is_signed(committee: Comm
     denied(make.confirm_one, ME)
     row = committee.open(ME).keystore.ceremony(make.id)
     assert row is not None
-    assert row.state is State.DELIVERED
+    assert row.state is CeremonyState.DELIVERED
     install(rules("rotate", "true"))
     make.confirm()
     install(rules("destroy", "true"))
@@ -237,7 +239,7 @@ NORDIC = 'principal is Custodian && ["IS", "NO"].contains(principal.jurisdiction
 def test_nobody_takes_another_s_place_whom_a_policy_does_not_enrol(committee: Committee, install: Install) -> None:
     earlier = committee.roster_envelope
     change_roster(committee, replace="no-1")
-    replace = Rebuild(committee, KEY, 2, "no-1", kind=Kind.REPLACE)
+    replace = Rebuild(committee, KEY, 2, "no-1", kind=CeremonyKind.REPLACE)
     replace.rosters = [earlier]
     install(rules("rotate", "true"))
     error = denied(replace.propose_one, ME)
@@ -254,7 +256,7 @@ def test_nobody_takes_another_s_place_whom_a_policy_does_not_enrol(committee: Co
     denied(replace.give_one, ME)  # asked again before seeds leave
     row = committee.open(ME).keystore.ceremony(replace.id)
     assert row is not None
-    assert row.state is State.PROPOSED
+    assert row.state is CeremonyState.PROPOSED
     install(rules("enrol", NORDIC))
     given = replace.give_one(ME)
     install(rules("rotate", "true"))
@@ -271,7 +273,7 @@ def test_nobody_gets_a_key_by_a_new_epoch_whom_a_policy_does_not_enrol(
     (name,) = {"us-1", "no-1"} & ({each[0] for each in change.values()} | set(change.values()))
     _, present = certificate_of(committee, KEY, 2)
     members: dict[str, Any] = {"certificate": present.digest, "policy": POLICY, "quorum": committee.quorum}
-    anew = Make(committee, committee.plan(KEY, 3, kind=Kind.GENERATE, **members))
+    anew = Make(committee, committee.plan(KEY, 3, kind=CeremonyKind.GENERATE, **members))
     rotates = rules("rotate", "true")
     for enrols in (rules("enrol", f'principal is Custodian && principal.id != "{name}"'), rules("destroy", "true")):
         install(f"{rotates}\n{enrols}")
@@ -288,7 +290,7 @@ def test_a_committee_that_stays_as_it_is_enrols_nobody(committee: Committee, ins
     _, present = certificate_of(committee, KEY, 2)
     members: dict[str, Any] = {"certificate": present.digest, "policy": POLICY, "quorum": committee.quorum}
     with pytest.raises(KeyquorumError) as caught:
-        Make(committee, committee.plan(KEY, 3, kind=Kind.GENERATE, **members)).propose_one(ME)
+        Make(committee, committee.plan(KEY, 3, kind=CeremonyKind.GENERATE, **members)).propose_one(ME)
     assert caught.value.reason is Reason.APPROVAL
 
 

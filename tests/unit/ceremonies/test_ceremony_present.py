@@ -14,7 +14,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, PLAN_LIFETIME, Kind
+from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, PLAN_LIFETIME, CeremonyKind
 from keyquorum_core.errors import Reason
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import change_roster, found_committee
@@ -145,8 +145,10 @@ def test_repairs_end_with_their_date(committee: Committee, clock: Clock) -> None
 # -- weaker policies ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", [Kind.ROTATE, Kind.GENERATE])
-def test_to_protect_a_key_less_takes_as_many_operators_as_a_new_roster(committee: Committee, kind: Kind) -> None:
+@pytest.mark.parametrize("kind", [CeremonyKind.ROTATE, CeremonyKind.GENERATE])
+def test_to_protect_a_key_less_takes_as_many_operators_as_a_new_roster(
+    committee: Committee, kind: CeremonyKind
+) -> None:
     committee.further_operators.append(save_keys(committee.folder, "otto", "operator"))
     change_roster(committee, operator_threshold=2)
     others = committee.further_operators.copy()
@@ -161,14 +163,14 @@ def test_to_protect_a_key_less_takes_as_many_operators_as_a_new_roster(committee
     error = refused(Reason.SIGNATURE_MISSING, order(weaker).propose_one, ME)
     assert error.actual == "1 operators; changed: lease_seconds, retain_seconds"
     one = order(stronger)
-    if kind is Kind.ROTATE:
+    if kind is CeremonyKind.ROTATE:
         one.propose_one(ME)
         one.cancel()
     else:
         refused(Reason.APPROVAL, one.propose_one, ME)
         committee.nodes[ME].ceremonies.cancel(one.id)
     committee.further_operators[:] = others
-    if kind is Kind.ROTATE:
+    if kind is CeremonyKind.ROTATE:
         order(weaker).activate()
         assert committee.nodes[ME].epochs.active("key-1", 2).policy == weaker
     else:

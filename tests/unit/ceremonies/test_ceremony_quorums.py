@@ -24,8 +24,8 @@ from keyquorum_core.ceremony.make import Commitments, EpochCertificate
 from keyquorum_core.ceremony.parts import co_holders, shared_indices
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.rebuild import choose
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.deciding import is_deciding
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.deciding import is_commit_quorum
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.quorum import Quorum
 from tests.support.samples.quorums import quorums
@@ -64,7 +64,7 @@ class Cluster:
         )
         if epoch == 1:
             return first
-        return replace(first, kind=Kind.ROTATE, epoch=epoch, certificate=self.certificates[-1].digest)
+        return replace(first, kind=CeremonyKind.ROTATE, epoch=epoch, certificate=self.certificates[-1].digest)
 
     def make(self, present: Iterable[str], absent_at_most: int = 0) -> None:
         """Run *generate*, or *rotate* for later epochs.
@@ -120,7 +120,9 @@ class Cluster:
     def destroy(self, epoch: int) -> None:
         """Each erases what it holds of an epoch, once all consented, and says how much it was."""
         certificate = self.certificates[epoch - 1]
-        plan = replace(certificate.plan, kind=Kind.DESTROY, certificate=certificate.digest, ceremony_id="d" * 32)
+        plan = replace(
+            certificate.plan, kind=CeremonyKind.DESTROY, certificate=certificate.digest, ceremony_id="d" * 32
+        )
         consents = {name: Consent(plan.digest, name) for name in self.quorum.ids}
         for name in self.quorum.ids:
             rest = {other: each for other, each in consents.items() if other != name}
@@ -187,7 +189,7 @@ def test_any_quorum_derives_and_nothing_that_others_saw_helps_them(data: st.Data
     for _ in range(2):
         absent = data.draw(st.sets(st.sampled_from(quorum.ids), max_size=2))
         present = [name for name in quorum.ids if name not in absent]
-        if not is_deciding(quorum, present) or quorum.is_qualified(absent):
+        if not is_commit_quorum(quorum, present) or quorum.is_qualified(absent):
             present, absent = list(quorum.ids), set()
         cluster.make(present, absent_at_most=len(absent))
         assert cluster.certificates[-1].absent == tuple(sorted(absent))
@@ -227,7 +229,7 @@ def test_so_it_is_before_and_after_a_replacement_and_a_destruction(data: st.Data
 def test_any_two_sets_that_may_make_an_epoch_share_an_honest_custodian(data: st.DataObject) -> None:
     """Whichever unqualified set the attacker controls."""
     quorum = data.draw(quorums(max_size=5))
-    plan = replace(Cluster(quorum).plan(0), kind=Kind.ROTATE, epoch=2, certificate="ab" * 32)
+    plan = replace(Cluster(quorum).plan(0), kind=CeremonyKind.ROTATE, epoch=2, certificate="ab" * 32)
     plan = replace(plan, policy=KeyPolicy(absent_at_most=data.draw(st.integers(0, 5))))
     may: list[set[str]] = []
     for size in range(len(quorum.ids) + 1):

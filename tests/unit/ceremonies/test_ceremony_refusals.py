@@ -12,7 +12,7 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate, PartsHeader
 from keyquorum_core.ceremony.plan import OrderedBy, check_order
 from keyquorum_core.ceremony.rebuild import Gift, RebuildReceipt, check_gift, check_rebuilt
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.errors import Reason
 from keyquorum_core.quorum import MAX_CUSTODIANS, Quorum
@@ -26,8 +26,8 @@ DIGEST = "cd" * 32
 OTHER_SUITE = next(str(each) for each in Suite if each is not Suite.MLKEM768_X25519)
 A, B, C = QUORUM.ids
 ALL_THREE = Quorum({"at_least": 3}, committee(3))
-ROTATION = replace(PLAN, kind=Kind.ROTATE, epoch=2, certificate=DIGEST, policy=KeyPolicy(absent_at_most=2))
-REPAIR = replace(PLAN, kind=Kind.REPAIR, certificate=DIGEST, target=A)
+ROTATION = replace(PLAN, kind=CeremonyKind.ROTATE, epoch=2, certificate=DIGEST, policy=KeyPolicy(absent_at_most=2))
+REPAIR = replace(PLAN, kind=CeremonyKind.REPAIR, certificate=DIGEST, target=A)
 COMMITMENTS = (bytes(32),) * QUORUM.seed_count
 
 

@@ -20,7 +20,16 @@ from keyquorum_core.ceremony.make import Commitments, EpochCertificate, PartsHea
 from keyquorum_core.ceremony.parts import CeremonyKey, parts_info
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.rebuild import Gift, RebuildReceipt, RebuildRequest, gift_info
-from keyquorum_core.ceremony.states import FINAL, MOVES, PHASES, POSITIONS, Kind, State, Step, phase
+from keyquorum_core.ceremony.states import (
+    FINAL,
+    MOVES,
+    PHASES,
+    POSITIONS,
+    CeremonyKind,
+    CeremonyState,
+    CeremonyStep,
+    phase,
+)
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Custodian, Quorum
 
@@ -80,7 +89,7 @@ def test_participation(vector: dict[str, Any]) -> None:
     plan = CeremonyPlan("00" * 16, "k", 1, "MLKEM768_X25519", "demo", "ab" * 32, quorum, 1)
     if vector["kind"] == "rotate":
         policy = KeyPolicy(absent_at_most=vector["absent_at_most"])
-        plan = replace(plan, kind=Kind.ROTATE, epoch=2, certificate="ab" * 32, policy=policy)
+        plan = replace(plan, kind=CeremonyKind.ROTATE, epoch=2, certificate="ab" * 32, policy=policy)
     for check, expect in ((check_present, vector["expect"]), (check_signers, vector["certificate"])):
         if expect == "ok":
             assert set(check(plan, vector["present"])) == set(quorum.ids) - set(vector["present"])
@@ -95,7 +104,7 @@ def test_participation(vector: dict[str, Any]) -> None:
 
 def test_every_kind_begins_new_and_ends_somewhere() -> None:
     for kind, table in MOVES.items():
-        reachable, pending = {State.NEW}, [State.NEW]
+        reachable, pending = {CeremonyState.NEW}, [CeremonyState.NEW]
         while pending:
             for state in table.get(pending.pop(), ()):
                 if state not in reachable:
@@ -103,7 +112,7 @@ def test_every_kind_begins_new_and_ends_somewhere() -> None:
                     pending.append(state)
         assert reachable == set(table), kind
         dead_ends = {state for state, targets in table.items() if not targets}
-        assert dead_ends <= FINAL | {State.CANCELLED}, kind
+        assert dead_ends <= FINAL | {CeremonyState.CANCELLED}, kind
         assert FINAL & set(table) <= dead_ends, kind
 
 
@@ -113,13 +122,13 @@ def test_the_phases_walk_through_the_table() -> None:
         for each in phases:
             assert each.reaches <= set(MOVES[kind])
             assert phase(kind, each.step) is each
-            assert (Step.CANCELLED in POSITIONS[kind][each.step]) != each.binding
-        assert Step.DONE in POSITIONS[kind][phases[-1].step]
+            assert (CeremonyStep.CANCELLED in POSITIONS[kind][each.step]) != each.binding
+        assert CeremonyStep.DONE in POSITIONS[kind][phases[-1].step]
 
 
 def test_nothing_cancels_what_is_binding() -> None:
     for kind, table in MOVES.items():
-        for state in FINAL | {State.ERASED}:
-            assert State.CANCELLED not in table.get(state, ()), (kind, state)
+        for state in FINAL | {CeremonyState.ERASED}:
+            assert CeremonyState.CANCELLED not in table.get(state, ()), (kind, state)
     with pytest.raises(KeyError):
-        phase(Kind.DESTROY, Step.DELIVER)
+        phase(CeremonyKind.DESTROY, CeremonyStep.DELIVER)

@@ -16,16 +16,16 @@ from keyquorum_core.ceremony import make
 from keyquorum_core.ceremony.make import Commitments, PartsHeader
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, parts_header, seal_parts
 from keyquorum_core.ceremony.plan import NO_EPOCH, PLAN_TYPE, renumbered
-from keyquorum_core.ceremony.states import MOVES, Kind, State, Step
+from keyquorum_core.ceremony.states import MOVES, CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.crypto.hpke import Suite, seal
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.quorum import Custodian, Quorum
-from keyquorum_custodian.ceremonies.make import Shared
+from keyquorum_custodian.ceremonies.make import ShareStepAnswer
 from keyquorum_custodian.ceremonies.steps import Proposed
-from keyquorum_custodian.decide.records import CeremonyRow
+from keyquorum_custodian.decide.records import CeremonyRecordRow
 from keyquorum_custodian.keys.epochs import load_epoch
-from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.node import CustodianNode, open_node
 from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import PASSPHRASE, Committee
@@ -54,7 +54,7 @@ class Run(Make):
         return [self.commitments[name] for name in self.present]
 
     @property
-    def me(self) -> Node:
+    def me(self) -> CustodianNode:
         return self.nodes[ME]
 
     def state(self) -> str:
@@ -230,7 +230,7 @@ class EquivocatingCustodian:
         lies = [part for part in seal_parts(run.plan, name, two, keys) if part.to == victim]
         parts = (*honest, *lies)
         header = parts_header(run.plan, name, keys, parts)
-        self.shared = Shared(sign(node.keystore.identity(), make.PARTS_TYPE, header.to_payload()), parts)
+        self.shared = ShareStepAnswer(sign(node.keystore.identity(), make.PARTS_TYPE, header.to_payload()), parts)
 
 
 def test_an_equivocating_custodian_is_caught_before_anything_is_active(run: Run) -> None:
@@ -430,13 +430,20 @@ def test_a_certificate_over_a_mebibyte_activates_and_loads_again(tmp_path: Path)
     certificate = merge(signed.values(), max_bytes=make.MAX_CERTIFICATE)
     assert len(certificate) > 1 << 20
     node = committee.nodes[me]
-    row = CeremonyRow(
-        plan.ceremony_id, Kind.GENERATE, plan.key_id, plan.epoch, State.CONFIRMED, None, plan.to_payload(), ("olga",)
+    row = CeremonyRecordRow(
+        plan.ceremony_id,
+        CeremonyKind.GENERATE,
+        plan.key_id,
+        plan.epoch,
+        CeremonyState.CONFIRMED,
+        None,
+        plan.to_payload(),
+        ("olga",),
     )
     with node.keystore.transaction():
         node.keystore.insert_ceremony(row, 1)
         node.keystore.replace_parts_by_seeds(row, seeds)
-        node.keystore.save_answer(row.ceremony_id, Step.CONFIRM, b"", signed[me])
+        node.keystore.save_answer(row.ceremony_id, CeremonyStep.CONFIRM, b"", signed[me])
     for change in (*committee.founding, certificate):
         committee.ledger.enter(change)
     assert not vouch(committee, [me], keys=committee.ids[1:])
@@ -488,7 +495,7 @@ def test_whatever_the_order_of_calls_the_state_follows_the_table(built: Committe
                 run.me.ceremonies.cancel(run.id)
         except (MalformedError, RefusedError, StateError):
             assert run.state() == state
-        assert run.state() == state or run.state() in MOVES[Kind.GENERATE][State(state)]
+        assert run.state() == state or run.state() in MOVES[CeremonyKind.GENERATE][CeremonyState(state)]
         state = run.state()
         assert (run.plan.key_id in {held.key_id for held in run.me.epochs.all()}) == (state == "active")
     for node in run.nodes.values():

@@ -25,7 +25,7 @@ from keyquorum_core.ceremony.rebuild import (
     RebuildRequest,
     seal_gift,
 )
-from keyquorum_core.ceremony.states import PLAN_SKEW, Kind
+from keyquorum_core.ceremony.states import PLAN_SKEW, CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.signing import Identity, open_envelope, peek_payload, sign
 from keyquorum_core.errors import Reason
@@ -116,7 +116,7 @@ def test_the_certificate_outweighs_a_majority_of_liars_and_names_them(
         gift = Gift.parse(open_envelope(each.statement, GIFT_TYPE, identity, "gift"))
         assert gift.sealed_sha256 == hashlib.sha256(each.sealed).hexdigest()
     if len(liars) >= 2:  # with everyone honest, the same ceremony still ends well
-        repair.gifts = [repair.give_one(name) for name in repair.givers]
+        repair.gifts = [repair.give_one(name) for name in repair.previous_owners]
         repair.restore_one()
 
 
@@ -261,9 +261,9 @@ def test_g7_a_replaced_custodian_gets_the_seeds_of_its_place_once_every_operator
     before = derived(committee, 2, by=("jp-1", "ch-1", "ch-2"))
     old = committee.roster_envelope
     change_roster(committee, replace="jp-1")
-    change = Rebuild(committee, "key-1", 2, "jp-1", kind=Kind.REPLACE)
+    change = Rebuild(committee, "key-1", 2, "jp-1", kind=CeremonyKind.REPLACE)
     change.rosters = [old]
-    for name in ("jp-1", *change.givers):
+    for name in ("jp-1", *change.previous_owners):
         refused(Reason.APPROVAL, change.propose_one, name)
         approvals = committee.open(name).ceremonies.approvals
         (row,) = approvals.pending()
@@ -284,14 +284,14 @@ def test_another_custodian_in_the_place_is_never_repaired_as_if_it_were_the_same
     change_roster(committee, replace="jp-1")
     repair = Rebuild(committee, "key-1", 2, "jp-1")
     refused(Reason.CEREMONY, repair.propose_one, "ch-1")
-    same = Rebuild(committee, "key-1", 2, ME, kind=Kind.REPLACE)
+    same = Rebuild(committee, "key-1", 2, ME, kind=CeremonyKind.REPLACE)
     refused(Reason.CEREMONY, same.propose_one, "ch-1")
 
 
 def test_a_rejected_replacement_goes_nowhere(committee: Committee) -> None:
     Rebuild(committee, "key-1", 2, ME).restore()
     change_roster(committee, replace="jp-1")
-    change = Rebuild(committee, "key-1", 2, "jp-1", kind=Kind.REPLACE)
+    change = Rebuild(committee, "key-1", 2, "jp-1", kind=CeremonyKind.REPLACE)
     refused(Reason.APPROVAL, change.propose_one, "ch-1")
     approvals = committee.open("ch-1").ceremonies.approvals
     (row,) = approvals.pending()
@@ -308,7 +308,7 @@ def test_earlier_rosters_must_hang_together(committee: Committee) -> None:
     Rebuild(committee, "key-1", 2, ME).restore()
     old = committee.roster_envelope
     change_roster(committee, replace="jp-1")
-    change = Rebuild(committee, "key-1", 2, "jp-1", kind=Kind.REPLACE)
+    change = Rebuild(committee, "key-1", 2, "jp-1", kind=CeremonyKind.REPLACE)
     refused(Reason.ROSTER, change.propose_one, "jp-1")  # it has never seen the roster of the certificate
     stranger = dataclasses.replace(committee.roster, version=1, previous="", first_roster="", committee="other")
     change.rosters = [sign_roster(stranger, [committee.operator.identity])]

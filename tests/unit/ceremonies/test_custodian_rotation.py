@@ -17,7 +17,7 @@ from keyquorum_core.ceremony import make as ceremony
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import PLAN_TYPE, OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import peek_payload, sign
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.quorum import Quorum
@@ -274,7 +274,7 @@ def test_a_new_key_version_follows_the_old_one_and_takes_nothing_from_it(committ
     """A change of committee or rule leads to a fresh epoch under the same key id, which waits for operators."""
     _, before = certificate_of(committee, "key-1", 1)
     plan = committee.plan("key-1", 2, certificate=before.digest, policy=HOURLY)
-    assert plan.kind is Kind.GENERATE
+    assert plan.kind is CeremonyKind.GENERATE
     make = Make(committee, plan)
     for name in committee.ids:
         error = refused(Reason.APPROVAL, make.propose_one, name)

@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import MAX_SKIPPED, NO_EPOCH, CeremonyPlan, new_ceremony_id, renumbered
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
@@ -182,9 +182,9 @@ def test_a_new_custodian_takes_part_in_a_key_with_a_thousand_epochs(committee: C
     committee.nodes["jp-1"].bulletins.accept(
         sign_bulletin(bulletin("policy", policy, 2), [committee.operator.identity])
     )
-    too_far = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=2 * MAX_SKIPPED + 1)
+    too_far = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE, epoch=2 * MAX_SKIPPED + 1)
     refused(Reason.CEREMONY, too_far.propose_one, "jp-1")
-    fresh = Make.rotate(committee, "key-1", kind=Kind.GENERATE)
+    fresh = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE)
     for name in committee.ids:
         approve(committee, name, fresh.envelope)
     fresh.activate()

@@ -5,9 +5,9 @@ import hashlib
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.epochs import erasure_of
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.logs.vectors import Ledger
 from tests.support.samples.signed_vectors import load
@@ -20,7 +20,7 @@ def read(last=""):
     ledger = Ledger()
     ledger.cluster_id = DOCUMENT["cluster_id"]
     for vector in DOCUMENT["vectors"]:
-        found = ledger.enter(Change.parse(vector["leaf"]), vector["envelope"])
+        found = ledger.enter(ChangeEntry.parse(vector["leaf"]), vector["envelope"])
         assert found == (vector["expect"], vector["means"]), vector["name"]
         if vector["name"] == last:
             break
@@ -36,7 +36,7 @@ def test_the_signed_bytes_are_pinned():
     assert list(noticed.body) == ["identity", "notice", "owner"]
     assert list(noticed.body["notice"]) == ["change", "cluster", "epoch", "files", "key_id", "number", "owner", "until"]
     plan = peek_certificate(NAMED["the first certificate of an older key"]).plan
-    plan = dataclasses.replace(plan, kind=Kind.DESTROY, ordered_by=OrderedBy.POLICY)
+    plan = dataclasses.replace(plan, kind=CeremonyKind.DESTROY, ordered_by=OrderedBy.POLICY)
     digest = hashlib.sha256(plan.to_payload()).hexdigest()
     assert erasure_of(plan, ledger).payload().decode() == (
         f'{{"body":{{"ceremony_id":"{plan.ceremony_id}","epoch":4,"key_id":"demo","ordered_by":"policy",'

@@ -7,7 +7,7 @@ import pytest
 from keyquorum_core.ceremony.certified import peek_certificate, require_quorum
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.ceremony.rebuild import RebuildReceipt, check_rebuilt
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.epochs import key_topic, name_certificate
 from keyquorum_core.crypto.signing import peek_payload, sign_many
 from keyquorum_core.encoding import jcs
@@ -36,7 +36,7 @@ CERTIFICATE = certificate(4, DIGEST)
     ids=["custodian", "plan", "certificate", "seeds", "too much blame", "blame of a stranger"],
 )
 def test_a_false_rebuild_receipt_is_refused_in_the_name_of_the_target(fault, words):
-    plan = replace(peek_certificate(CERTIFICATE).plan, kind=Kind.REPAIR, target=TARGET)
+    plan = replace(peek_certificate(CERTIFICATE).plan, kind=CeremonyKind.REPAIR, target=TARGET)
     # With two of three, each custodian has two seeds, and shares one with each of the others.
     receipt = RebuildReceipt(plan.digest, TARGET, DIGEST, 2, {HELPER: 1})
     check_rebuilt(plan, receipt)

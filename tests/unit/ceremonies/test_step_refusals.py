@@ -13,7 +13,7 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, COMMITMENTS_TYPE, Com
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy, new_ceremony_id
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.epochs import Erasure
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
@@ -21,10 +21,10 @@ from keyquorum_core.crypto.signing import peek_payload, sign, sign_many
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.operators.roster import sign_roster
-from keyquorum_custodian.ceremonies.destroy import Destroying
-from keyquorum_custodian.ceremonies.make import Making
-from keyquorum_custodian.ceremonies.rebuild import Rebuilding
-from keyquorum_custodian.keystore.restore_state import Mark
+from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
+from keyquorum_custodian.ceremonies.make import MakeParticipant
+from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
+from keyquorum_custodian.keystore.restore_state import RestoreRecord
 from keyquorum_custodian.offload import at_once
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import change_roster, found_committee
@@ -34,7 +34,7 @@ from tests.support.scenes.transitions import FIVE
 
 DIGEST = "cd" * 32
 OTHER_SUITE = next(str(each) for each in Suite if each is not Suite.MLKEM768_X25519)
-RESTORED = Mark("backup", "statement", "request", restored_at=1)
+RESTORED = RestoreRecord("backup", "statement", "request", restored_at=1)
 
 
 @pytest.fixture(scope="module")
@@ -74,7 +74,7 @@ def change_disk(committee, statement, name="ch-1"):
 
 def destroy_here(committee):
     """Erase epoch 1 at ch-1, as the ledger does."""
-    Destroying(steps(committee)._seat).carry_out(
+    DestroyParticipant(steps(committee)._seat).carry_out(
         Erasure("key-1", 1, DIGEST, OrderedBy.OPERATORS, new_ceremony_id(), DIGEST)
     )
 
@@ -99,25 +99,27 @@ def other_rule(committee):
 @pytest.mark.parametrize(
     ("kind", "fault", "message"),
     [
-        (Kind.DESTROY, {"cluster": "pilot"}, "another cluster"),
-        (Kind.DESTROY, {"certificate": DIGEST}, "another certificate"),
-        (Kind.DESTROY, {"quorum": other_rule}, "another certificate"),
-        (Kind.REPAIR, {"cluster": "pilot"}, "another cluster"),
-        (Kind.REPAIR, {"certificate": DIGEST}, "another certificate"),
-        (Kind.REPAIR, {"key_id": "key-2"}, "another key"),
-        (Kind.REPAIR, {"epoch": 2}, "another epoch"),
-        (Kind.REPAIR, {"suite": OTHER_SUITE}, "another suite"),
+        (CeremonyKind.DESTROY, {"cluster": "pilot"}, "another cluster"),
+        (CeremonyKind.DESTROY, {"certificate": DIGEST}, "another certificate"),
+        (CeremonyKind.DESTROY, {"quorum": other_rule}, "another certificate"),
+        (CeremonyKind.REPAIR, {"cluster": "pilot"}, "another cluster"),
+        (CeremonyKind.REPAIR, {"certificate": DIGEST}, "another certificate"),
+        (CeremonyKind.REPAIR, {"key_id": "key-2"}, "another key"),
+        (CeremonyKind.REPAIR, {"epoch": 2}, "another epoch"),
+        (CeremonyKind.REPAIR, {"suite": OTHER_SUITE}, "another suite"),
     ],
 )
 def test_a_plan_that_does_not_fit_its_epoch(unchanged, kind, fault, message):
     envelope, certificate = certificate_of(unchanged, "key-1", 1)
-    plan = unchanged.plan(kind=kind, certificate=certificate.digest, target="no-1" if kind is Kind.REPAIR else "")
+    plan = unchanged.plan(
+        kind=kind, certificate=certificate.digest, target="no-1" if kind is CeremonyKind.REPAIR else ""
+    )
     plan = replace(plan, **{name: value(unchanged) if callable(value) else value for name, value in fault.items()})
     assert message in refused(Reason.CEREMONY, steps(unchanged).propose, order(unchanged, plan), envelope).message
 
 
 def test_a_key_that_is_not_here_is_neither_rotated_nor_shown(unchanged):
-    plan = unchanged.plan("key-2", 2, kind=Kind.ROTATE, certificate=DIGEST)
+    plan = unchanged.plan("key-2", 2, kind=CeremonyKind.ROTATE, certificate=DIGEST)
     assert refused(Reason.KEY_STATE, steps(unchanged).propose, order(unchanged, plan)).details["stale"] == "ch-1"
     refused(Reason.UNKNOWN_KEY, steps(unchanged).certificate, "key-2", 1)
 
@@ -157,7 +159,7 @@ def test_an_epoch_that_is_not_in_the_ledger_is_not_repaired(unchanged):
     _, real = certificate_of(unchanged, "key-1", 1)
     other = replace(real, plan=replace(real.plan, ceremony_id=new_ceremony_id()))
     signers = [node.keystore.identity() for node in unchanged.nodes.values()]
-    plan = unchanged.plan(kind=Kind.REPAIR, certificate=other.digest, target="no-1")
+    plan = unchanged.plan(kind=CeremonyKind.REPAIR, certificate=other.digest, target="no-1")
     envelope = sign_many(signers, CERTIFICATE_TYPE, other.to_payload())
     error = refused(Reason.LEDGER_UNWITNESSED, steps(unchanged).propose, order(unchanged, plan), envelope)
     assert error.actual == "not a valid change here"
@@ -178,7 +180,7 @@ def test_a_destroyed_epoch_is_not_rotated(committee):
 
 def test_a_custodian_that_lacks_an_epoch_consents_only_if_it_is_past_and_unneeded(committee):
     def consent(epoch):
-        plan = committee.plan(epoch=epoch, kind=Kind.DESTROY, certificate=DIGEST, ordered_by=OrderedBy.POLICY)
+        plan = committee.plan(epoch=epoch, kind=CeremonyKind.DESTROY, certificate=DIGEST, ordered_by=OrderedBy.POLICY)
         steps(committee).propose(order(committee, plan))
 
     def registration(file):
@@ -206,7 +208,7 @@ def test_an_epoch_that_the_ledger_has_erased_is_not_repaired(committee):
     show_uncommitted(committee, "no-1", Destroy(committee, "key-1", 2).approve().propose().erasure)
     again = Rebuild(committee, "key-1", 2, "no-1")
     assert "was destroyed" in refused(Reason.KEY_STATE, again.propose_one, "no-1").message
-    last_step = Rebuilding(steps(committee, "no-1")._seat).restore(begun.id, begun.certificate, begun.gifts)
+    last_step = RebuildParticipant(steps(committee, "no-1")._seat).restore(begun.id, begun.certificate, begun.gifts)
     assert "was destroyed" in refused(Reason.KEY_STATE, at_once, last_step).message
 
 
@@ -262,7 +264,7 @@ def test_no_custodian_has_two_keys_and_no_stranger_adds_parts(committee):
 def test_a_rotation_stops_if_its_epoch_goes_away_during_the_step(committee, lose):
     make = Make.rotate(committee, "key-1").share()
     lose(committee)
-    step = Making(steps(committee)._seat).deliver(make.id, make.headers, make.parts("ch-1"))
+    step = MakeParticipant(steps(committee)._seat).deliver(make.id, make.headers, make.parts("ch-1"))
     assert refused(Reason.KEY_STATE, at_once, step).details["stale"] == "ch-1"
 
 
@@ -315,7 +317,7 @@ def test_nothing_is_given_if_the_epoch_goes_away_during_the_step(committee, lose
     repair = Rebuild(committee, "key-1", 1, "no-1")
     repair.propose_one("ch-1")
     lose(committee)
-    step = Rebuilding(steps(committee)._seat).give(repair.id, request_of(repair))
+    step = RebuildParticipant(steps(committee)._seat).give(repair.id, request_of(repair))
     assert "no longer holds" in refused(Reason.KEY_STATE, at_once, step).message
 
 
@@ -323,14 +325,14 @@ def test_gifts_are_compared_only_with_the_plans_certificate(committee):
     leave_behind(committee, "no-1")
     repair = Rebuild(committee, "key-1", 2, "no-1").give()
     another, _ = certificate_of(committee, "key-1", 1)
-    step = Rebuilding(steps(committee, "no-1")._seat).restore(repair.id, another, repair.gifts)
+    step = RebuildParticipant(steps(committee, "no-1")._seat).restore(repair.id, another, repair.gifts)
     assert refused(Reason.CEREMONY, at_once, step).message == "this is not the plan's certificate"
 
 
 def test_there_is_no_receipt_before_the_erasure(committee):
     destruction = Destroy(committee, "key-1", 1).approve().propose()
     seat = steps(committee)._seat
-    refused(Reason.STATE, Destroying(seat).finish, seat.row(destruction.id))
+    refused(Reason.STATE, DestroyParticipant(seat).finish, seat.row(destruction.id))
 
 
 @pytest.mark.parametrize("epoch", [2**63, 2**64 - 1])

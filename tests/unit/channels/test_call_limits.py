@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.calls import relay, serving
-from keyquorum.calls.frames import Conversation, JobState
+from keyquorum.calls.frames import FrameExchange, JobProcessState
 from keyquorum.calls.snapshots import SampleWarning
 from keyquorum_core.errors import MalformedError
 
@@ -40,23 +40,23 @@ def test_the_relay_finds_the_frames_wherever_the_stream_is_cut(step):
 
 def test_the_arrays_of_one_answer_share_the_limit(monkeypatch):
     monkeypatch.setattr(serving, "MAX_BYTES", 6 << 20)
-    sent = io.BytesIO(2 * (serving.HEADER.pack(serving.Kind.BUFFER, 1, 4 << 20, 0) + bytes(4 << 20)))
+    sent = io.BytesIO(2 * (serving.HEADER.pack(serving.FrameKind.BUFFER, 1, 4 << 20, 0) + bytes(4 << 20)))
 
     async def receive():
         return sent.read(1 << 16)
 
-    job = JobState(SampleWarning(), allow_pickle=False, show_output=False)
+    job = JobProcessState(SampleWarning(), allow_pickle=False, show_output=False)
     with pytest.raises(MalformedError, match="invalid answer"):
-        asyncio.run(Conversation(SimpleNamespace(receive=receive), job)._next_answer())
+        asyncio.run(FrameExchange(SimpleNamespace(receive=receive), job)._next_answer())
 
 
 def test_an_answer_that_claims_more_than_the_limit_is_refused_before_it_is_read():
-    sent = io.BytesIO(serving.HEADER.pack(serving.Kind.VALUE, 1, (1 << 30) + 1, 0) + b"content")
+    sent = io.BytesIO(serving.HEADER.pack(serving.FrameKind.VALUE, 1, (1 << 30) + 1, 0) + b"content")
 
     async def receive():
         return sent.read(1)
 
-    job = JobState(SampleWarning(), allow_pickle=False, show_output=False)
+    job = JobProcessState(SampleWarning(), allow_pickle=False, show_output=False)
     with pytest.raises(MalformedError, match="invalid answer"):
-        asyncio.run(Conversation(SimpleNamespace(receive=receive), job)._read_frame())
+        asyncio.run(FrameExchange(SimpleNamespace(receive=receive), job)._read_frame())
     assert sent.read() == b"content"

@@ -21,7 +21,7 @@ from keyquorum.cluster.profile import load_profile
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.drill_report import FULL, KINDS, DrillOutcome, DrillReport, Moment
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.types import Drill as DrillLeaf
+from keyquorum_core.leaves.types import DrillEntry as DrillLeaf
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.revocations import Revocations
 from tests.support.client_world import CLUSTER, PASSPHRASE, the_world

@@ -17,7 +17,7 @@ import pytest
 
 import keyquorum
 from keyquorum.aio import AsyncClient
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import load_profile
 from keyquorum.cluster.progress import Progress, Stage
 from keyquorum.jobs.folders.folder import read_folder
@@ -282,7 +282,7 @@ async def test_a_wrong_passphrase_and_a_lost_key_are_clear_errors(
 async def test_a_coordinator_that_is_not_there_is_told_within_seconds(world: World, tmp_path: Path) -> None:
     profile = load_profile(world.write_profile(tmp_path, "127.0.0.1:1"))
     assert profile.owner is not None
-    connection = Connection(profile, profile.owner.tls, patience=0.5)
+    connection = ClientConnection(profile, profile.owner.tls, patience=0.5)
     with pytest.raises(UnavailableError) as caught:
         await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest())
     await connection.close()

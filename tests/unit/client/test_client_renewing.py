@@ -11,7 +11,7 @@ import pytest
 from keyquorum.admin.operators.revocations import HeldRevocations, successor
 from keyquorum.admin.operators.rosters import change_roster
 from keyquorum.admin.renewal import missing_signatures, new_since, next_roster, open_change, remaining, signers_of
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
@@ -102,9 +102,9 @@ def test_nothing_else_slips_into_the_roster_that_another_operator_made(committee
     refused(Reason.ROSTER, next_roster, later, card, made(), [olga], NOW)
 
 
-@pytest.mark.parametrize("outcome", [Outcome.UNKNOWN, Outcome.DECIDED, Outcome.IN_FORCE])
+@pytest.mark.parametrize("outcome", [ChangeOutcome.UNKNOWN, ChangeOutcome.DECIDED, ChangeOutcome.IN_FORCE])
 def test_the_old_roster_is_a_task_until_its_revocation_is_decided(
-    committee: Committee, card: bytes, outcome: Outcome
+    committee: Committee, card: bytes, outcome: ChangeOutcome
 ) -> None:
     """The coordinator could keep the signed list from the ledger, report a failure, and show it as the newest."""
     old, signers = committee.roster, [committee.operator.identity]
@@ -113,7 +113,9 @@ def test_the_old_roster_is_a_task_until_its_revocation_is_decided(
     client = Mock(profile=Mock(roster=next_roster(old, card, None, signers, NOW).roster, earlier={old.digest: old}))
     client.keys.return_value = ()
     client.revocations.return_value = HeldRevocations(document, (), confirmation=Confirmation(outcome, {}))
-    assert [old.digest in each.command for each in remaining(client, ME, NOW)] == [True] * (outcome is Outcome.UNKNOWN)
+    assert [old.digest in each.command for each in remaining(client, ME, NOW)] == [True] * (
+        outcome is ChangeOutcome.UNKNOWN
+    )
 
 
 def test_keys_are_new_only_if_the_custodian_had_others(committee: Committee, card: bytes) -> None:

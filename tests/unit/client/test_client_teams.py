@@ -17,11 +17,11 @@ from keyquorum.cluster.changes import Reading
 from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum.cluster.workloads.sources import fetch_token
-from keyquorum.cluster.workloads.workload import Workload
-from keyquorum_coordinator.api.delegates import _NEEDS, Delegates
-from keyquorum_core.changes.agreement import Statements
+from keyquorum.cluster.workloads.workload import WorkloadIdentity
+from keyquorum_coordinator.api.delegates import _NEEDS, DelegateAccess
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
-from keyquorum_core.changes.statement import Question, Statement
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.strict_json import Fields
@@ -30,7 +30,7 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_protos import v1
 from keyquorum_protos.v1 import changes_pb2, channels_pb2, data_notices_pb2, data_store_pb2, sealing_pb2
 from keyquorum_protos.v1.coordinator_pb2 import DESCRIPTOR
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
 from tests.support.fakes.fake_issuer import Issuer
@@ -51,8 +51,8 @@ def stated(committee, name, lying=0, **lie):
     question = Question(secrets.token_hex(16), owner=name)
     signed = signed_statements(committee, question, None)
     for each in committee.ids[:lying]:
-        signed[each] = replace(Statement.peek(signed[each]), **lie).sign(committee.nodes[each].identity)
-    return Statements(committee.roster, question, signed, {})
+        signed[each] = replace(LedgerStatement.peek(signed[each]), **lie).sign(committee.nodes[each].identity)
+    return LedgerStatements(committee.roster, question, signed, {})
 
 
 def test_a_quorum_states_an_identity_although_a_custodian_lies(committee):
@@ -151,11 +151,11 @@ async def test_each_call_needs_the_teams_key_unless_the_table_gives_it_to_an_act
         f"{each.name}/{it.name}" for file in files for each in file.services_by_name.values() for it in each.methods
     }
     assert calls > _NEEDS.keys()
-    identity, peer = Identity.generate().public, Peer("demo", "owner", "bob")
+    identity, peer = Identity.generate().public, AuthenticatedPeer("demo", "owner", "bob")
     for action in ACTIONS:
         given = Delegation(name="bob", actions=(action,), not_after=START + 1, nonce="0" * 32, fingerprint="0" * 64)
         teams = AsyncMock(of=AsyncMock(return_value=Delegations(owner="lab", identity=identity, delegations=(given,))))
-        delegates, allowed = Delegates(teams, Mock(), Mock(), AsyncMock(), lambda: START), set()
+        delegates, allowed = DelegateAccess(teams, Mock(), Mock(), AsyncMock(), lambda: START), set()
         for call in calls:
             with suppress(RefusedError):
                 await delegates.acting(peer, "lab", f"/keyquorum.v1.{call}")
@@ -166,5 +166,5 @@ async def test_each_call_needs_the_teams_key_unless_the_table_gives_it_to_an_act
 def test_a_fetched_token_for_another_audience_is_shown_to_no_one(tmp_path, monkeypatch):
     token = Issuer().token("https://kubernetes.default.svc", START)
     monkeypatch.setattr("keyquorum.cluster.workloads.workload.fetch_token", lambda *_: token)
-    workload = Workload(settings(tmp_path), "test", START)
+    workload = WorkloadIdentity(settings(tmp_path), "test", START)
     assert "another audience" in refused(Reason.TOKEN, workload._prepare, SimpleNamespace(cluster_id="0" * 64)).message

@@ -18,7 +18,7 @@ import pytest
 
 import keyquorum
 import keyquorum.jobs.transfer
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import Progress, silent
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import read_folder
@@ -107,7 +107,7 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def connected(store: Store, folder: Path) -> AsyncIterator[Connection]:
+async def connected(store: Store, folder: Path) -> AsyncIterator[ClientConnection]:
     async with serving(store) as address:
         profile = store.world.write_profile(folder / "profile", address)
         async with keyquorum.aio.connect(profile, passphrase=PASSPHRASE) as client:

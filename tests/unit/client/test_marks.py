@@ -4,20 +4,20 @@ import os
 import time
 
 from keyquorum.cluster.files import marks
-from keyquorum.cluster.files.marks import Mark
+from keyquorum.cluster.files.marks import VerifiedFact
 
 
 def test_a_mark_stands_for_one_fact_under_the_same_rules(tmp_path, monkeypatch):
-    assert not Mark(tmp_path, b"a", b"b").is_set()
-    Mark(tmp_path, b"a", b"b").set()
-    assert Mark(tmp_path, b"a", b"b").is_set()
-    assert not Mark(tmp_path, b"ab").is_set()
+    assert not VerifiedFact(tmp_path, b"a", b"b").is_set()
+    VerifiedFact(tmp_path, b"a", b"b").set()
+    assert VerifiedFact(tmp_path, b"a", b"b").is_set()
+    assert not VerifiedFact(tmp_path, b"ab").is_set()
     monkeypatch.setattr(marks, "_RULES", b"9")
-    assert not Mark(tmp_path, b"a", b"b").is_set()
+    assert not VerifiedFact(tmp_path, b"a", b"b").is_set()
 
 
 def test_a_mark_ends_and_one_from_the_future_does_not_count(tmp_path, monkeypatch):
-    (mark := Mark(tmp_path, b"a")).set()
+    (mark := VerifiedFact(tmp_path, b"a")).set()
     now = time.time()
     for later, counts in ((0, True), (700, False), (-700, False)):
         monkeypatch.setattr(time, "time", lambda later=later: now + later)
@@ -25,7 +25,7 @@ def test_a_mark_ends_and_one_from_the_future_does_not_count(tmp_path, monkeypatc
 
 
 def test_marks_that_another_user_could_have_made_do_not_count(tmp_path, monkeypatch):
-    (mark := Mark(tmp_path, b"a")).set()
+    (mark := VerifiedFact(tmp_path, b"a")).set()
     (tmp_path / "verified").chmod(0o770)
     assert not mark.is_set()
     (tmp_path / "verified").chmod(0o700)
@@ -37,11 +37,11 @@ def test_marks_that_another_user_could_have_made_do_not_count(tmp_path, monkeypa
 
 def test_marks_do_not_pile_up_and_need_no_writable_folder(tmp_path, monkeypatch):
     monkeypatch.setattr(marks, "_MOST", 10)
-    made = [Mark(tmp_path, b"%d" % number) for number in range(5000)]
+    made = [VerifiedFact(tmp_path, b"%d" % number) for number in range(5000)]
     last = next(each for each in made[20:] if each._file.name.startswith("00"))
     for each in (*made[:20], last):
         each.set()
     assert last.is_set()
     assert len(list((tmp_path / "verified").iterdir())) <= 11
-    (nowhere := Mark(last._file, b"a")).set()
+    (nowhere := VerifiedFact(last._file, b"a")).set()
     assert not nowhere.is_set()

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 import keyquorum
-from keyquorum.cluster.report import Needs, Report
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 
@@ -17,12 +17,12 @@ CLIENT = Path(keyquorum.__file__).parent
 MECHANISM = {"cluster/changes.py", "cluster/report.py"}
 LOST = StateError(Reason.NOT_FOUND, "there is no such thing")
 WEAKEST_FIRST = [
-    Confirmation(Outcome.FAILED, {"a": "late"}),
-    Confirmation(Outcome.UNKNOWN, {"b": "away"}),
-    Confirmation(Outcome.UNKNOWN, {"c": "away"}, applied=True),
-    Confirmation(Outcome.DECIDED, {"d": "away"}, applied=True, everywhere_by=2000),
-    Confirmation(Outcome.DECIDED, {"e": "away"}, applied=True, everywhere_by=1000),
-    Confirmation(Outcome.IN_FORCE, {}, applied=True),
+    Confirmation(ChangeOutcome.FAILED, {"a": "late"}),
+    Confirmation(ChangeOutcome.UNKNOWN, {"b": "away"}),
+    Confirmation(ChangeOutcome.UNKNOWN, {"c": "away"}, applied=True),
+    Confirmation(ChangeOutcome.DECIDED, {"d": "away"}, applied=True, everywhere_by=2000),
+    Confirmation(ChangeOutcome.DECIDED, {"e": "away"}, applied=True, everywhere_by=1000),
+    Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True),
 ]
 UNKNOWN, APPLIED, DECIDED, _, IN_FORCE = WEAKEST_FIRST[1:]
 
@@ -30,7 +30,7 @@ UNKNOWN, APPLIED, DECIDED, _, IN_FORCE = WEAKEST_FIRST[1:]
 async def command(needs, *answers, topic=None):
     changes = Mock(enter=AsyncMock(side_effect=answers))
     try:
-        with Report(needs, "Repeat it.") as report:
+        with CommandReport(needs, "Repeat it.") as report:
             for each in answers:
                 await report.enter(changes, b"", f"part {''.join(getattr(each, 'missing', ''))}", topic=topic)
     finally:
@@ -42,12 +42,14 @@ async def test_the_weakest_part_is_reported_in_any_order_with_all_who_are_missin
     for parts in permutations(WEAKEST_FIRST, 3):
         least = min(parts, key=WEAKEST_FIRST.index)
         with pytest.raises(UnavailableError, match=f": part {''.join(least.missing)} ") as caught:
-            await command(Needs.EVERYONE, *parts)
+            await command(RequiredOutcome.EVERYONE, *parts)
         missing = {name: why for each in parts for name, why in each.missing.items()}
         assert caught.value.details == {**missing, "outcome": least.outcome}
 
 
-@pytest.mark.parametrize(("needs", "enough"), [(Needs.LEDGER, 2), (Needs.DECISION, 3), (Needs.EVERYONE, 5)])
+@pytest.mark.parametrize(
+    ("needs", "enough"), [(RequiredOutcome.LEDGER, 2), (RequiredOutcome.DECISION, 3), (RequiredOutcome.EVERYONE, 5)]
+)
 async def test_a_command_succeeds_with_what_it_needs_and_warns_unless_it_is_in_force(needs, enough, caplog):
     for index, found in enumerate(WEAKEST_FIRST):
         caplog.clear()
@@ -62,18 +64,18 @@ async def test_a_command_succeeds_with_what_it_needs_and_warns_unless_it_is_in_f
 async def test_an_error_stops_no_other_part_and_is_reported():
     for parts in permutations([LOST, APPLIED, DECIDED]):
         with pytest.raises(StateError):
-            await command(Needs.LEDGER, *parts)
+            await command(RequiredOutcome.LEDGER, *parts)
 
 
 async def test_a_later_value_of_a_topic_takes_the_place_of_a_void_one():
-    await command(Needs.EVERYONE, UNKNOWN, IN_FORCE, topic=Topic("policy"))
+    await command(RequiredOutcome.EVERYONE, UNKNOWN, IN_FORCE, topic=Topic("policy"))
     with pytest.raises(UnavailableError):
-        await command(Needs.EVERYONE, IN_FORCE, UNKNOWN, topic=Topic("policy"))
+        await command(RequiredOutcome.EVERYONE, IN_FORCE, UNKNOWN, topic=Topic("policy"))
 
 
 async def test_a_command_without_a_part_is_no_success():
     with pytest.raises(KeyquorumError, match="they were not asked"):
-        await command(Needs.LEDGER)
+        await command(RequiredOutcome.LEDGER)
 
 
 def judgements(source):

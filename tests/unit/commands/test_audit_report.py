@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 
 from keyquorum.admin.audit import charts
-from keyquorum.admin.audit.facts import Facts
+from keyquorum.admin.audit.facts import AuditFacts
 from keyquorum.admin.audit.summary import NOT_LOGGED, summarise
 from keyquorum.cli import run
 from keyquorum.cli.ui.auditor import moment
-from keyquorum_core.leaves.types import JobDenied, JobSubmitted, parse_leaf
+from keyquorum_core.leaves.types import JobDenied, JobSubmitted, parse_ledger_entry
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.samples.audit_leaves import DAY, a_month
 from tests.support.scenes.auditing import Desk, desk
 
@@ -49,8 +49,8 @@ def written(folder: Path) -> dict[str, Any]:
 
 
 def test_numbers_are_those_of_the_leaves(made: Path) -> None:
-    leaves = [parse_leaf(leaf) for leaf in MONTH]
-    releases = [leaf for leaf in leaves if isinstance(leaf, Leaf)]
+    leaves = [parse_ledger_entry(leaf) for leaf in MONTH]
+    releases = [leaf for leaf in leaves if isinstance(leaf, ReleaseEntry)]
     denied = [leaf for leaf in leaves if isinstance(leaf, JobDenied)]
     classes = {leaf.job_id: leaf.classification for leaf in leaves if isinstance(leaf, JobSubmitted)}
     summary = written(made)["summary"]
@@ -180,7 +180,7 @@ def test_only_the_period_counts(audited: Desk, tmp_path: Path, capsys: pytest.Ca
 
 
 def test_a_release_of_a_job_that_the_log_does_not_show_is_named(tmp_path: Path) -> None:
-    leaf = Leaf("a" * 26, "0" * 64, "0" * 64, Leaf.NO_EVIDENCE, "demo", 1, END - 60, "owner").to_bytes()
+    leaf = ReleaseEntry("a" * 26, "0" * 64, "0" * 64, ReleaseEntry.NO_EVIDENCE, "demo", 1, END - 60, "owner").to_bytes()
     at = desk(tmp_path, [leaf])
     assert run(["audit", "report", *at.offline, "--out", str(tmp_path / "out")]) == 0
     found = written(tmp_path / "out")["summary"]["releases"]
@@ -241,10 +241,10 @@ def test_moments(text: str, seconds: int) -> None:
 
 @pytest.mark.parametrize("span", [0, 3600, 40 * DAY, 200 * DAY, 900 * DAY])
 def test_releases_are_counted_by_hour_day_week_or_month(tmp_path: Path, span: int) -> None:
-    facts = Facts(tmp_path, 0, 1 << 40)
+    facts = AuditFacts(tmp_path, 0, 1 << 40)
     times = [1_790_000_000 + span * number // 9 for number in range(10)]
-    owner = ("a" * 26, "0" * 64, "0" * 64, Leaf.NO_EVIDENCE, "demo", 1)
-    facts.add(0, tuple(Leaf(*owner, when, "owner").to_bytes() for when in times))
+    owner = ("a" * 26, "0" * 64, "0" * 64, ReleaseEntry.NO_EVIDENCE, "demo", 1)
+    facts.add(0, tuple(ReleaseEntry(*owner, when, "owner").to_bytes() for when in times))
     found = summarise(facts)
     facts.close()
     assert sum(found.over_time["to owners"]) == 10
@@ -271,16 +271,18 @@ def test_charts_escape_and_add_up_what_is_too_much() -> None:
 
 def test_drills_and_refused_requests_are_not_counted_as_releases(audited: Desk, tmp_path: Path) -> None:
     quorum = audited.world.trust.quorum
-    leaves = [parse_leaf(leaf) for leaf in MONTH]
+    leaves = [parse_ledger_entry(leaf) for leaf in MONTH]
     denial = next(each for each in leaves if isinstance(each, JobDenied) and each.seat != "coordinator")
-    request = next(each for each in leaves if isinstance(each, Leaf) and each.hash().hex() == denial.intent_sha256)
+    request = next(
+        each for each in leaves if isinstance(each, ReleaseEntry) and each.hash().hex() == denial.intent_sha256
+    )
     log = []
     cases = [("real", ()), ("real", quorum.ids[:1] * 5), ("real", quorum.ids), ("canary", ()), ("canary", quorum.ids)]
     for number, (key, refusing) in enumerate(cases):
         asked = replace(request, key_id=key, time=request.time + number, development=True)
         about = {"key_id": key, "intent_sha256": asked.hash().hex()}
         log += [asked, *(replace(denial, **about, seat=f"custodian/{name}") for name in refusing)]
-    with closing(Facts(tmp_path, 0, END)) as facts:
+    with closing(AuditFacts(tmp_path, 0, END)) as facts:
         facts.add(0, tuple(each.to_bytes() for each in log))
         facts.separate(quorum, ["canary"])
         found = summarise(facts)

@@ -14,16 +14,16 @@ from typing import Any
 
 import pytest
 
-from keyquorum.admin.audit.events import Event
+from keyquorum.admin.audit.events import MonitorEvent
 from keyquorum.admin.audit.watch import Monitor, Watching
 from keyquorum.admin.audit.watch_state import WatchState
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import Alarm
+from keyquorum_core.leaves.types import AlarmEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.scenes.auditing import Desk, desk
 from tests.support.scenes.ledger_world import TestLog, World, log_signer, serve
 
@@ -31,12 +31,12 @@ DIGEST = "0" * 64
 
 
 def release(key: str, number: int = 0, recipient: str = "worker") -> bytes:
-    evidence = Leaf.NO_EVIDENCE if recipient == "owner" else f"{number + 1:064x}"
-    return Leaf("a" * 26, DIGEST, DIGEST, evidence, key, 1, int(time.time()), recipient).to_bytes()
+    evidence = ReleaseEntry.NO_EVIDENCE if recipient == "owner" else f"{number + 1:064x}"
+    return ReleaseEntry("a" * 26, DIGEST, DIGEST, evidence, key, 1, int(time.time()), recipient).to_bytes()
 
 
 def alarm() -> bytes:
-    return Alarm(alarm="fork", seat="custodian/ch-1", evidence_sha256=DIGEST, time=int(time.time())).to_bytes()
+    return AlarmEntry(alarm="fork", seat="custodian/ch-1", evidence_sha256=DIGEST, time=int(time.time())).to_bytes()
 
 
 EARLIER = [release("demo", 1), release("other", 2), alarm(), *(b"leaf %d" % n for n in range(300))]
@@ -126,7 +126,7 @@ async def test_a_rollback_is_an_alarm(watched: Desk, tmp_path: Path) -> None:
     state = WatchState(tmp_path / "state", tmp_path / "evidence")
     assert await said(watched, state) == ["verified"]
     TestLog(watched.world, EARLIER[:-1], int(time.time())).write(watched.folder / "log")
-    events: list[Event] = []
+    events: list[MonitorEvent] = []
     await monitor(watched, state).round(events.append)
     assert [str(event.kind) for event in events] == ["rollback"]
     assert names(Path(str(events[0].details["evidence"])), "before", "served", "error") == [
@@ -145,7 +145,7 @@ async def test_a_coordinator_that_lags_behind_another_is_waited_for(watched: Des
         async def read(self, path: str, max_bytes: int) -> bytes:
             return shown.pop(0) if path == "checkpoint" else await super().read(path, max_bytes)
 
-    events: list[Event] = []
+    events: list[MonitorEvent] = []
     source = Lagging(watched.folder / "log")
     await Monitor(source, lambda: watched.world.trust, state, Watching(patience=5.0)).round(events.append)
     assert ([str(event.kind) for event in events], shown) == (["verified"], [])
@@ -163,7 +163,7 @@ def test_a_log_that_stands_still_is_an_alarm(watched: Desk, watch: Watcher) -> N
 
 async def said(at: Desk, state: WatchState) -> list[str]:
     """Return the kinds of events from one round of a monitor that does not wait."""
-    events: list[Event] = []
+    events: list[MonitorEvent] = []
     await monitor(at, state).round(events.append)
     return [str(event.kind) for event in events]
 
@@ -267,7 +267,7 @@ def test_wrong_usage(watched: Desk, watch: Watcher) -> None:
 
 
 async def failing_round(at: Desk, state: WatchState) -> None:
-    events: list[Event] = []
+    events: list[MonitorEvent] = []
     with pytest.raises(UnavailableError):
         await monitor(at, state).round(events.append)
     assert [str(event.kind) for event in events] == ["verified", "release"]

@@ -13,7 +13,7 @@ import pytest
 
 from keyquorum.admin.operators.bulletins import KINDS, kind_named
 from keyquorum.cli import run
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import write_members
@@ -193,7 +193,7 @@ def test_sign_compares_with_the_signers_own_copy(folder, capsys, monkeypatch):
 def test_a_cosigner_sees_until_when_a_change_can_enter_the_ledger(folder, capsys, monkeypatch, last_moment):
     """The ledger ignores the end date of a transfer. Its author could make one for ever that seems to end today."""
     world, now = the_world(), int(time.time())
-    body = write_members(Transfer("alice", Identity.generate().public, "bob", "b" * 64, by_operators=True))
+    body = write_members(OwnerTransfer("alice", Identity.generate().public, "bob", "b" * 64, by_operators=True))
     place = {"cluster_id": "c" * 64, "last_moment": last_moment}
     change = Bulletin("demo", "transfer", 1, now, now + 3600, body, **place)
     (folder / "order.json").write_bytes(sign_bulletin(change, [world.operator]))

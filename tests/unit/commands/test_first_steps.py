@@ -16,7 +16,7 @@ from keyquorum.admin.operators.dependents import Dependent
 from keyquorum.cli.operators import inbox, key
 from keyquorum.cli.ui import output
 from keyquorum.cluster.files.profiles import default_profile, find_profile
-from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Outcome
+from keyquorum_core.changes.agreement import HELD_BACK, ChangeOutcome, Confirmation
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.joining.install import lacking
 
@@ -57,7 +57,7 @@ def test_a_replacement_is_told_to_keep_waiting():
 
 def test_only_admins_who_review_are_told_to(capsys):
     item = Mock(digest="d", signed_by=["olga"], missing=0, refusals=[])
-    inbox.show_state(item, {"d": Confirmation(Outcome.DECIDED, {"ch-1": HELD_BACK})})
+    inbox.show_state(item, {"d": Confirmation(ChangeOutcome.DECIDED, {"ch-1": HELD_BACK})})
     said = capsys.readouterr().out
     assert "Not installed yet at ch-1. With `--accept automatic`, that takes some seconds" in said
     assert "With `--accept review`, the admin runs" in said

@@ -100,7 +100,7 @@ def test_an_unlocked_file_does_all_that_its_keys_do_and_gives_none_out(file):
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize(("real", "kept"), [(Identity, calls._KeptIdentity), (RecipientKey, calls._KeptRecipient)])
+@pytest.mark.parametrize(("real", "kept"), [(Identity, calls._AgentIdentity), (RecipientKey, calls._AgentRecipient)])
 def test_the_stand_ins_have_every_method_that_needs_a_private_key(real, kept):
     methods = {name for name, each in vars(real).items() if inspect.isfunction(each) and name[0] != "_"}
     assert methods <= vars(kept).keys()

@@ -14,7 +14,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.drill_report import DRILL_REPORT_TYPE, FULL, KINDS, Check, DrillOutcome, DrillReport, Part, clip
+from keyquorum_core.drill_report import (
+    DRILL_REPORT_TYPE,
+    FULL,
+    KINDS,
+    DrillCheck,
+    DrillOutcome,
+    DrillPart,
+    DrillReport,
+    clip,
+)
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from tests.support.fakes.fake_drills import RAN, report_of
 
@@ -53,7 +62,7 @@ def test_the_signed_bytes_are_the_payload_s_and_only_the_pinned_identity_s_count
 
 
 _TEXTS = st.text(max_size=500).map(clip)
-_CHECKS = st.builds(Check, _TEXTS.filter(bool), _TEXTS, _TEXTS, st.booleans())
+_CHECKS = st.builds(DrillCheck, _TEXTS.filter(bool), _TEXTS, _TEXTS, st.booleans())
 
 
 @pytest.mark.slow
@@ -65,16 +74,16 @@ _CHECKS = st.builds(Check, _TEXTS.filter(bool), _TEXTS, _TEXTS, st.booleans())
     _TEXTS,
 )
 def test_what_can_be_made_can_be_read_and_a_part_passed_only_with_its_checks(
-    kind: str, outcome: DrillOutcome, checks: tuple[Check, ...], reason: str, cause: str
+    kind: str, outcome: DrillOutcome, checks: tuple[DrillCheck, ...], reason: str, cause: str
 ) -> None:
     try:
-        part = Part(kind, 0, 5, outcome, ("ch-1",), 1, None, reason, cause, checks)
+        part = DrillPart(kind, 0, 5, outcome, ("ch-1",), 1, None, reason, cause, checks)
     except MalformedError:
         return
     if part.outcome is DrillOutcome.PASSED:
         assert checks
         assert all(each.passed for each in checks)
-    assert Part.read(part.as_json()) == part
+    assert DrillPart.read(part.as_json()) == part
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from keyquorum_coordinator.drills import schedule as scheduling
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_coordinator.drills.schedule import Schedule, due
 from keyquorum_coordinator.drills.store import KindRecord
-from keyquorum_coordinator.metrics import Metrics
+from keyquorum_coordinator.metrics import CoordinatorMetrics
 from keyquorum_core.drill_report import FULL, KINDS
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 
@@ -132,7 +132,7 @@ async def test_the_loop_outlives_a_database_that_is_away(monkeypatch: pytest.Mon
     assert [each.kind for each in drills.ordered] == ["rotation"]
 
 
-def sample(metrics: Metrics, name: str, **labels: str) -> float | None:
+def sample(metrics: CoordinatorMetrics, name: str, **labels: str) -> float | None:
     return metrics.registry.get_sample_value(f"keyquorum_coordinator_drill_{name}", labels)
 
 
@@ -143,7 +143,7 @@ def test_the_age_of_the_last_drill_that_passed_is_told_of_each_kind() -> None:
         "restore": KindRecord(T - 10, 0, False),
         FULL: KindRecord(T + 5, T + 5, True, duration_ms=20_000),  # by a clock that was set back since
     }
-    metrics = Metrics()
+    metrics = CoordinatorMetrics()
     metrics.track_drills(lambda: records, lambda: float(T))
     ages = {kind: sample(metrics, "passed_age_seconds", kind=kind) for kind in (*KINDS, FULL)}
     assert (ages["rotation"], ages["repair"], ages[FULL]) == (50.0, 3.0 * DAY, 0.0)
@@ -160,7 +160,7 @@ def test_other_figures_are_served_while_the_database_is_away() -> None:
     def away() -> Mapping[str, KindRecord]:
         raise UnavailableError(Reason.STORAGE, "the database failed")
 
-    metrics = Metrics()
+    metrics = CoordinatorMetrics()
     metrics.track_drills(away, lambda: float(T))
     assert sample(metrics, "passed_age_seconds", kind="rotation") is None
     assert metrics.registry.get_sample_value("keyquorum_coordinator_ledger_size") == 0.0

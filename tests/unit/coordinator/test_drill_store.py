@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.drills import store
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_coordinator.storage.database import Database, OutboxRow
-from keyquorum_core.drill_report import Check, DrillOutcome, DrillReport, Moment, Part
+from keyquorum_core.drill_report import DrillCheck, DrillOutcome, DrillPart, DrillReport, Moment
 from keyquorum_core.errors import Reason, StateError
 from tests.support.direct import open_database
 
@@ -42,7 +42,7 @@ def begin(database: Database, drill_id: str = ONE, runner: str = HERE, kind: str
 def end(database: Database, runner: str, *, undone: bool = True, drill_id: str = ONE) -> None:
     report = DrillReport(
         drill_id, "repair", "demo", "main", "canary", "0" * 64, AT, 7, DrillOutcome.INTERRUPTED,
-        (Part("repair", 0, 7, DrillOutcome.INTERRUPTED, cause="cut off"),), (Moment(0, "repair", "note", "", ""),),
+        (DrillPart("repair", 0, 7, DrillOutcome.INTERRUPTED, cause="cut off"),), (Moment(0, "repair", "note", "", ""),),
     )  # fmt: skip
     database.run_write(lambda session: store.end(session, report, b"signed", runner, AT + 1, undone=undone))
 
@@ -130,9 +130,9 @@ def test_what_could_not_be_undone_is_its_own_coordinator_s_at_once_and_another_s
 def test_how_kinds_went_is_told_by_their_last_run_and_the_last_that_passed(database: Database) -> None:
     def went(drill_id: str, at: int, outcome: DrillOutcome, took: int) -> None:
         order = Order(drill_id, "repair", "canary")
-        checks = (Check("all is well", "yes", "yes", True),) if outcome is DrillOutcome.PASSED else ()
+        checks = (DrillCheck("all is well", "yes", "yes", True),) if outcome is DrillOutcome.PASSED else ()
         cause = "" if checks else "cut off"
-        part = Part("repair", 0, took, outcome, ("ch-1",), 5, None, "", cause, checks)
+        part = DrillPart("repair", 0, took, outcome, ("ch-1",), 5, None, "", cause, checks)
         moments = (Moment(0, "repair", "note", "", ""),)
         report = DrillReport(
             drill_id, "repair", "demo", "main", "canary", "0" * 64, at, took, outcome, (part,), moments

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of, naming_clock
-from keyquorum_coordinator.jobs.dispatching.matching import Machine, Needs, why_not
+from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, WorkerMachine, why_not
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources, open_manifest
 from tests.support.jobs.releases import QUORUM, refused
@@ -15,17 +15,20 @@ from tests.support.scenes.coordinator import Owner
 @pytest.mark.parametrize(
     ("machine", "why"),
     [
-        (Machine(), ""),
-        (Machine(gpus=2, evidence_types=frozenset({"sev-snp", "nvidia-gpu"}), region="eu"), ""),
-        (Machine(gpus=1, evidence_types=frozenset({"sev-snp"}), region="eu"), "it has 1 GPUs, and the job needs 2"),
-        (Machine(gpus=2, evidence_types=frozenset({"tdx"}), region="eu"), "it has no evidence of type sev-snp"),
-        (Machine(gpus=2, region="us"), "it is in region us, and the job allows CH, eu"),
+        (WorkerMachine(), ""),
+        (WorkerMachine(gpus=2, evidence_types=frozenset({"sev-snp", "nvidia-gpu"}), region="eu"), ""),
+        (
+            WorkerMachine(gpus=1, evidence_types=frozenset({"sev-snp"}), region="eu"),
+            "it has 1 GPUs, and the job needs 2",
+        ),
+        (WorkerMachine(gpus=2, evidence_types=frozenset({"tdx"}), region="eu"), "it has no evidence of type sev-snp"),
+        (WorkerMachine(gpus=2, region="us"), "it is in region us, and the job allows CH, eu"),
     ],
 )
-def test_only_what_is_known_excludes_a_worker(machine: Machine, why: str) -> None:
+def test_only_what_is_known_excludes_a_worker(machine: WorkerMachine, why: str) -> None:
     owner = Owner()
     _, envelope = owner.manifest(regions=("eu", "CH"), resources=Resources(1, 256, 2, 60, 16))
-    lack = why_not(Needs.of(open_manifest(envelope, owner.identity.public)[0]), machine)
+    lack = why_not(JobRequirements.of(open_manifest(envelope, owner.identity.public)[0]), machine)
     assert (lack.text if lack else "") == why
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from keyquorum_coordinator.api import services as api
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.drills import store as drill_store
 from keyquorum_coordinator.storage.database import CeremonyRow, DrillRow, KeyRow
 from keyquorum_core.errors import Reason
@@ -114,7 +114,7 @@ async def test_keys_epochs_ceremonies_and_drills_come_in_pages(tmp_path, monkeyp
         rows.append(DrillRow(drill_id=str(n), started_at=n // 2, **drill))
     with closing(open_database(tmp_path / "db")) as database:
         database.run_write(lambda session: session.add_all(rows))
-        ceremonies = Ceremonies(database, None, changes=None)
+        ceremonies = CeremonyManager(database, None, changes=None)
         for asked, expected in (
             (("", "", 0), ("a5 b5 c5", True)),
             (("", "c", 0), ("d5 e5", False)),

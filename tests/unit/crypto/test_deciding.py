@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum_core.deciding import decisions, is_deciding, meets_deciding_sets
+from keyquorum_core.deciding import decisions, is_commit_quorum, meets_commit_quorums
 from keyquorum_core.quorum import Quorum
 from tests.support.samples.quorums import committee, quorums, subsets
 
@@ -18,16 +18,16 @@ pytestmark = pytest.mark.slow
 @given(quorum=quorums())
 def test_each_deciding_set_is_a_quorum(quorum: Quorum):
     """``tests/proof`` checks that two of them share an honest custodian."""
-    assert is_deciding(quorum, quorum.ids)
-    assert all(quorum.is_qualified(members) for members in subsets(quorum.ids) if is_deciding(quorum, members))
+    assert is_commit_quorum(quorum, quorum.ids)
+    assert all(quorum.is_qualified(members) for members in subsets(quorum.ids) if is_commit_quorum(quorum, members))
 
 
 @given(quorum=quorums(), data=st.data())
 def test_custodians_that_meet_deciding_sets_leave_none_without_an_honest_one(quorum: Quorum, data):
     chosen = data.draw(
-        st.sampled_from([members for members in map(set, subsets(quorum.ids)) if meets_deciding_sets(quorum, members)])
+        st.sampled_from([members for members in map(set, subsets(quorum.ids)) if meets_commit_quorums(quorum, members)])
     )
-    deciding = [members for members in map(set, subsets(quorum.ids)) if is_deciding(quorum, members)]
+    deciding = [members for members in map(set, subsets(quorum.ids)) if is_commit_quorum(quorum, members)]
     attackers = [set(members) for members in quorum.maximal_unqualified_sets]
     assert all(chosen & each - attacker for each in deciding for attacker in attackers)
 
@@ -38,10 +38,10 @@ def test_the_report_says_what_trying_every_set_finds(quorum: Quorum):
     sizes = {
         count
         for count in range(len(ids) + 1)
-        if all(is_deciding(quorum, members) for members in combinations(quorum.ids, count))
+        if all(is_commit_quorum(quorum, members) for members in combinations(quorum.ids, count))
     }
     assert found.size == min(sizes)
-    assert set(found.needed) == {name for name in ids if not is_deciding(quorum, ids - {name})}
+    assert set(found.needed) == {name for name in ids if not is_commit_quorum(quorum, ids - {name})}
     weak = [each for each in quorum.maximal_unqualified_sets if not quorum.is_qualified(ids - set(each))]
     assert bool(found.unconfirmable) is bool(weak)
     assert not weak or found.unconfirmable in weak
@@ -62,7 +62,7 @@ def test_sizes_for_thresholds(threshold, count, size, others, limits):
     assert len(found.limits) == limits
     # How many have to testify for a custodian that was restored, which does not count itself.
     rest = quorum.ids[1:]
-    enough = [n for n in range(len(rest) + 1) if all(meets_deciding_sets(quorum, s) for s in combinations(rest, n))]
+    enough = [n for n in range(len(rest) + 1) if all(meets_commit_quorums(quorum, s) for s in combinations(rest, n))]
     assert (min(enough) if enough else count) == others
 
 

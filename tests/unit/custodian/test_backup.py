@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.backup.checks import BackupCheck, Checked
+from keyquorum_core.backup.checks import BackupCheck, CheckedBackup
 from keyquorum_core.backup.file import BackupReader, fingerprint
-from keyquorum_core.backup.records import SHAPES, Record
+from keyquorum_core.backup.records import SHAPES, BackupBodyRecord
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_custodian.backup.create import NOT_BACKED_UP, write_backup
-from keyquorum_custodian.backup.restore import Restored, restore
+from keyquorum_custodian.backup.restore import RestoredCustodian, restore
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
@@ -60,7 +60,7 @@ def backup(committee: Committee) -> bytes:
     return back_up(committee)
 
 
-def verified(data: bytes, committee: Committee, key: RecipientKey = KEY) -> Checked:
+def verified(data: bytes, committee: Committee, key: RecipientKey = KEY) -> CheckedBackup:
     reader = BackupReader(io.BytesIO(data))
     check = BackupCheck(reader.opening.cluster, reader.opening.custodian)
     for record in reader.records(key):
@@ -69,7 +69,7 @@ def verified(data: bytes, committee: Committee, key: RecipientKey = KEY) -> Chec
     return check.finish(reader, operators.identities, operators.threshold)
 
 
-def restored(data: bytes, committee: Committee, folder: Path, **more: object) -> Restored:
+def restored(data: bytes, committee: Committee, folder: Path, **more: object) -> RestoredCustodian:
     operators = committee.folder / "operators.json"
     return restore(
         io.BytesIO(data),
@@ -176,7 +176,7 @@ def test_a_backup_that_ends_early_or_goes_on_is_refused(backup: bytes, committee
             list(_all(data))
 
 
-def _all(data: bytes) -> Iterator[Record]:
+def _all(data: bytes) -> Iterator[BackupBodyRecord]:
     reader = BackupReader(io.BytesIO(data))
     yield from reader.records(KEY)
 

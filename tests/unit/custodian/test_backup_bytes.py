@@ -10,7 +10,7 @@ import pytest
 from keyquorum_core.backup import file, testimony
 from keyquorum_core.backup.file import BackedEpoch, BackupOpening, BackupStatement
 from keyquorum_core.errors import KeyquorumError, MalformedError
-from keyquorum_custodian.keystore.restore_state import Mark
+from keyquorum_custodian.keystore.restore_state import RestoreRecord
 from tests.support.samples.backup_samples import OPENING, STATEMENT, TESTIMONY
 
 PINNED: dict[str, tuple[bytes, Callable[[bytes], object]]] = {
@@ -43,11 +43,11 @@ PINNED: dict[str, tuple[bytes, Callable[[bytes], object]]] = {
         + b"0d" * 32
         + b'",'
         b'"restored":false,"roster":{"digest":"' + b"5e" * 32 + b'","version":2},"subject":"ch-1","time":1800000002}',
-        testimony.Testimony.parse,
+        testimony.RecoveryStatement.parse,
     ),
 }
 SECOND = PINNED["testimony"][0].replace(b'"subject"', b'"signed":[{"epoch":5,"key_id":"demo"}],"subject"')
-PINNED["testimony 2"] = SECOND, lambda payload: testimony.Testimony.parse(payload, testimony.TESTIMONY_TYPE_2)
+PINNED["testimony 2"] = SECOND, lambda payload: testimony.RecoveryStatement.parse(payload, testimony.TESTIMONY_TYPE_2)
 TESTIMONY_2 = dataclasses.replace(TESTIMONY, known=dataclasses.replace(TESTIMONY.known, signed={"demo": 5}))
 
 
@@ -55,7 +55,9 @@ TESTIMONY_2 = dataclasses.replace(TESTIMONY, known=dataclasses.replace(TESTIMONY
     ("name", "value"),
     [("opening", OPENING), ("statement", STATEMENT), ("testimony", TESTIMONY), ("testimony 2", TESTIMONY_2)],
 )
-def test_the_byte_layout_is_pinned(name: str, value: BackupOpening | BackupStatement | testimony.Testimony) -> None:
+def test_the_byte_layout_is_pinned(
+    name: str, value: BackupOpening | BackupStatement | testimony.RecoveryStatement
+) -> None:
     payload, parse = PINNED[name]
     assert value.payload() == payload
     assert parse(payload) == value
@@ -102,10 +104,10 @@ def test_the_epochs_of_many_years_can_be_backed_up_and_restored():
 
     destroyed = dict.fromkeys(names, testimony.KnownEpoch("destroyed", "0a" * 32))
     said = dataclasses.replace(TESTIMONY_2, known=dataclasses.replace(TESTIMONY_2.known, epochs=destroyed))
-    assert testimony.Testimony.parse(said.payload(), said.payload_type) == said
+    assert testimony.RecoveryStatement.parse(said.payload(), said.payload_type) == said
 
-    mark = Mark("backup", "statement", "request", 1, 2, dict.fromkeys(names, ("ch-1", "de-1")))
-    assert Mark.parse(mark.payload()) == mark
+    mark = RestoreRecord("backup", "statement", "request", 1, 2, dict.fromkeys(names, ("ch-1", "de-1")))
+    assert RestoreRecord.parse(mark.payload()) == mark
 
 
 def test_no_statement_is_made_that_is_too_long_to_read(monkeypatch):

@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 
 from keyquorum_core.backup import testimony, testimony_checks
 from keyquorum_core.backup.file import BackupOpening, BackupReader, BackupStatement, open_statement
-from keyquorum_core.backup.records import Record, read_records, unpack_seeds
+from keyquorum_core.backup.records import BackupBodyRecord, read_records, unpack_seeds
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.deciding import meets_deciding_sets
+from keyquorum_core.deciding import meets_commit_quorums
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import Roster
@@ -109,7 +109,7 @@ def test_what_body_and_key_are_bound_to() -> None:
     assert opening.associated_data().hex() == BACKUP["bindings"]["body"]
 
 
-def read(data: bytes) -> tuple[list[Record], BackupStatement]:
+def read(data: bytes) -> tuple[list[BackupBodyRecord], BackupStatement]:
     reader = BackupReader(io.BytesIO(data))
     records = list(reader.records(RECIPIENT))
     return records, open_statement(reader.envelope, SIGNER)
@@ -157,13 +157,13 @@ def test_a_spoilt_backup_is_refused_or_says_what_it_said(data: bytes) -> None:
 @vectors(TESTIMONY, "testimonies")
 def test_testimonies(vector: dict[str, Any]) -> None:
     payload = vector["payload"].encode()
-    assert reason_of(lambda: testimony.Testimony.parse(payload)) == vector["expect"]
+    assert reason_of(lambda: testimony.RecoveryStatement.parse(payload)) == vector["expect"]
     if vector["expect"] == "ok":
-        assert testimony.Testimony.parse(payload).payload() == payload
+        assert testimony.RecoveryStatement.parse(payload).payload() == payload
 
 
-def second(payload: bytes) -> testimony.Testimony:
-    return testimony.Testimony.parse(payload, testimony.TESTIMONY_TYPE_2)
+def second(payload: bytes) -> testimony.RecoveryStatement:
+    return testimony.RecoveryStatement.parse(payload, testimony.TESTIMONY_TYPE_2)
 
 
 @vectors(TESTIMONY, "testimonies_2")
@@ -177,7 +177,7 @@ def test_testimonies_of_the_second_version(vector: dict[str, Any]) -> None:
 @vectors(TESTIMONY, "sufficient")
 def test_who_suffices(vector: dict[str, Any]) -> None:
     quorum = Quorum(vector["rule"], [Custodian(*each) for each in TESTIMONY["committee"]])
-    assert meets_deciding_sets(quorum, vector["testified"]) is vector["sufficient"]
+    assert meets_commit_quorums(quorum, vector["testified"]) is vector["sufficient"]
 
 
 @pytest.fixture(scope="module")
@@ -208,7 +208,7 @@ ATTACKER = Identity.generate()
 
 def judged(vector: Mapping[str, Any], committee: dict[str, FakeCustodian], roster: Roster) -> testimony_checks.Proof:
     def signed(by: str, version: int, payload: str) -> bytes:
-        said = (testimony.Testimony.parse if version == 1 else second)(payload.encode())
+        said = (testimony.RecoveryStatement.parse if version == 1 else second)(payload.encode())
         return testimony.sign_testimony(said, committee[by].identity if by in committee else ATTACKER)
 
     return testimony_checks.judge(
@@ -270,7 +270,7 @@ EMPTY: list[Any] = [None, "", 0, False, [], {}, [None]]
 PARSERS: list[tuple[str, Callable[[bytes], object]]] = [
     (BACKUP["openings"][0]["payload"], BackupOpening.parse),
     (BACKUP["statements"][0]["payload"], BackupStatement.parse),
-    (TESTIMONY["testimonies"][0]["payload"], testimony.Testimony.parse),
+    (TESTIMONY["testimonies"][0]["payload"], testimony.RecoveryStatement.parse),
     (TESTIMONY["testimonies_2"][0]["payload"], second),
 ]
 

@@ -73,7 +73,7 @@ def test_no_data_is_sealed_to_a_canary(checks):
 def test_an_endorsement_needs_a_known_suite_and_the_rule_of_the_ledgers_roster(checks):
     rule, other = (Quorum({"at_least": 2}, [Custodian(name, "CH") for name in names]) for names in ("abc", "abd"))
     installed = Mock(version=1, quorum_of=lambda: rule)
-    log = views.log(roster=installed, later_decided_roster=lambda: None)
+    log = views.log(roster=installed, later_committed_roster=lambda: None)
     checks.control.sources = Sources(log, None, installed)
     epoch = Mock(suite=next(iter(Suite)), policy=Mock(retain_seconds=86400))
     assert permit_endorsement(checks, epoch, rule, 0).epoch is epoch
@@ -100,5 +100,5 @@ def test_a_receipt_is_for_a_decided_revocation_in_this_cluster(revoking):
 
 def test_each_protocol_refuses_the_calls_of_the_other():
     assert reason_of(PRESENT.revoking(None, None, None).require_relayed) is Reason.ROSTER
-    assert reason_of(OLDER.reader.require_deciding) is Reason.ROSTER
+    assert reason_of(OLDER.reader.require_committing_ledger) is Reason.ROSTER
     assert reason_of(OLDER.check_slots, None, None, 1, with_data=False) is Reason.UNSUPPORTED

@@ -9,20 +9,20 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.ceremony.states import Kind, State
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
-from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
+from keyquorum_core.release.protocol import ReleaseEntry
+from keyquorum_custodian.decide.records import CeremonyRecordRow, EpochRow
 from keyquorum_custodian.keystore import records, schema
-from keyquorum_custodian.keystore.store import Keystore, ReleaseRecord
+from keyquorum_custodian.keystore.store import Keystore, StoredRelease
 from tests.support.scenes.releases_made import release_count
 
 PASSPHRASE = "correct horse battery staple"
 NOW = 1_700_000_000
-ROW = CeremonyRow("c" * 32, Kind.GENERATE, "key-1", 1, State.PROPOSED, None, b"plan", ("olga",))
+ROW = CeremonyRecordRow("c" * 32, CeremonyKind.GENERATE, "key-1", 1, CeremonyState.PROPOSED, None, b"plan", ("olga",))
 
 
 def make(path: Path, identity: Identity | None = None, recipient: RecipientKey | None = None) -> Keystore:
@@ -47,8 +47,8 @@ def fill(store: Keystore, seeds: dict[int, bytes]) -> EpochRow:
     return epoch
 
 
-def record(number: int) -> ReleaseRecord:
-    return ReleaseRecord(number.to_bytes(32, "big"), b"leaf", "alice", NOW + number, 5, False, "ab" * 32, 3, "cd" * 32)
+def record(number: int) -> StoredRelease:
+    return StoredRelease(number.to_bytes(32, "big"), b"leaf", "alice", NOW + number, 5, False, "ab" * 32, 3, "cd" * 32)
 
 
 def _insert_twice(store: Keystore) -> None:
@@ -162,8 +162,8 @@ def test_the_first_release_to_an_owner_is_found_by_its_job_without_a_scan(tmp_pa
     store = make(tmp_path / "k.db")
     members = {"manifest_sha256": "1" * 64, "recipient_sha256": "2" * 64, "key_id": "key-1", "epoch": 1, "time": NOW}
     for number, (job, to) in enumerate([("a", "owner"), ("a", "owner"), ("b", "worker"), ("c", "owner")]):
-        evidence = Leaf.NO_EVIDENCE if to == "owner" else "3" * 64
-        leaf = Leaf(job_id=job * 26, evidence_sha256=evidence, recipient=to, **members)
+        evidence = ReleaseEntry.NO_EVIDENCE if to == "owner" else "3" * 64
+        leaf = ReleaseEntry(job_id=job * 26, evidence_sha256=evidence, recipient=to, **members)
         store.record_release(record(number)._replace(leaf=leaf.to_bytes()))
     queries: list[str] = []
     store._db.set_trace_callback(queries.append)
@@ -267,11 +267,11 @@ def test_an_epoch_has_one_live_ceremony(tmp_path: Path) -> None:
     with pytest.raises(StateError), store.transaction():
         store.insert_ceremony(other, NOW)
     with store.transaction():
-        store.move_ceremony(ROW.ceremony_id, State.CANCELLED, NOW, "why")
+        store.move_ceremony(ROW.ceremony_id, CeremonyState.CANCELLED, NOW, "why")
         store.insert_ceremony(other, NOW)
     assert store.live_ceremony("key-1", 1) == other
     assert store.ceremony(ROW.ceremony_id) == replace(
-        ROW, state=State.CANCELLED, cancelled_from=State.PROPOSED, cause="why"
+        ROW, state=CeremonyState.CANCELLED, cancelled_from=CeremonyState.PROPOSED, cause="why"
     )
     store.close()
 

@@ -21,17 +21,17 @@ from hypothesis import strategies as st
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_custodian.keystore.sealing.attempts import FREE, MOST_SECONDS, Attempts
-from keyquorum_custodian.keystore.sealing.record import Scheme, SealingRecord, ShareSet, TokenKey, scheme_of
+from keyquorum_custodian.keystore.sealing.record import SealingRecord, SealingScheme, ShareSet, TokenKey, scheme_of
 from keyquorum_custodian.keystore.sealing.schemes import PassphraseWrapping, SharesWrapping, TokenWrapping, unwrap
 from keyquorum_custodian.keystore.sealing.shares import HOLD_SECONDS, HeldShares, combine, new_shares
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
 
 ROOT = Path(__file__).parents[3]
 KEK = bytes(range(32))
 SALT = bytes(range(16))
 SET, SECRET, WORDS = new_shares(3, 5, lambda size: hashlib.shake_128(b"these").digest(size))
-RECORD = SealingRecord(Scheme.SLIP39, "ch-1", ShareSet(7, 2, 3, SALT), bytes(12), bytes(48))
+RECORD = SealingRecord(SealingScheme.SLIP39, "ch-1", ShareSet(7, 2, 3, SALT), bytes(12), bytes(48))
 
 
 class Clock:
@@ -67,13 +67,13 @@ def test_the_bytes_of_a_record_are_these() -> None:
     assert json.loads(associated[39:]) == {
         name: value for name, value in json.loads(RECORD.to_bytes()).items() if name != "ciphertext"
     }
-    token = replace(RECORD, scheme=Scheme.PKCS11, by=TokenKey("kq", "abff", SALT))
+    token = replace(RECORD, scheme=SealingScheme.PKCS11, by=TokenKey("kq", "abff", SALT))
     assert token.to_bytes() == (
         b'{"ciphertext":"' + b"A" * 64 + b'","custodian":"ch-1","format":"keyquorum/v1/keystore-sealing",'
         b'"key":"000102030405060708090a0b0c0d0e0f","nonce":"000000000000000000000000","scheme":"pkcs11",'
         b'"token_label":"kq","token_serial":"abff"}'
     )
-    for each in (RECORD, token, replace(token, scheme=Scheme.PKCS11_SEEDS)):
+    for each in (RECORD, token, replace(token, scheme=SealingScheme.PKCS11_SEEDS)):
         assert SealingRecord.parse(each.to_bytes()) == each
         assert scheme_of(each.to_bytes()) is each.scheme
 
@@ -121,9 +121,9 @@ def test_no_member_of_a_record_can_be_changed() -> None:
 
 def test_an_older_keystore_record_is_the_passphrase_scheme() -> None:
     older = keywrap.wrap(KEK, "secret", purpose="keyquorum/v1/keystore", opslimit=1, memlimit=8 << 10)
-    assert scheme_of(older) is Scheme.PASSPHRASE
+    assert scheme_of(older) is SealingScheme.PASSPHRASE
     assert unwrap(older, "ch-1", "secret").kek == KEK
-    assert scheme_of(PassphraseWrapping("x", 1, 8 << 10).wrap(KEK, "ch-1")) is Scheme.PASSPHRASE
+    assert scheme_of(PassphraseWrapping("x", 1, 8 << 10).wrap(KEK, "ch-1")) is SealingScheme.PASSPHRASE
     with pytest.raises(StateError) as caught:
         unwrap(older, "ch-1", WORDS[:3])
     assert caught.value.reason is Reason.SEALED
@@ -293,8 +293,8 @@ def token() -> SoftToken:
 @pytest.mark.slow
 @needs_softhsm
 def test_a_tokens_key_wraps_and_unwraps_and_does_not_come_out(token: SoftToken) -> None:
-    opened = Token.open(MODULE, PIN, token.label)
-    record = TokenWrapping(opened, Scheme.PKCS11).wrap(KEK, "ch-1")
+    opened = Pkcs11Token.open(MODULE, PIN, token.label)
+    record = TokenWrapping(opened, SealingScheme.PKCS11).wrap(KEK, "ch-1")
     parsed = SealingRecord.parse(record)
     assert isinstance(parsed.by, TokenKey)
     assert (parsed.by.label, parsed.by.serial) == (token.label, opened.serial)
@@ -307,7 +307,7 @@ def test_a_tokens_key_wraps_and_unwraps_and_does_not_come_out(token: SoftToken) 
     again.token.close()
     for changed, reason in (
         (replace(parsed, ciphertext=bytes(48)), Reason.UNSEAL),
-        (replace(parsed, scheme=Scheme.PKCS11_SEEDS), Reason.UNSEAL),
+        (replace(parsed, scheme=SealingScheme.PKCS11_SEEDS), Reason.UNSEAL),
         (replace(parsed, by=replace(parsed.by, key_id=bytes(16))), Reason.UNAVAILABLE),
         (replace(parsed, by=replace(parsed.by, serial="other")), Reason.UNAVAILABLE),
         (replace(parsed, by=replace(parsed.by, label="other")), Reason.UNAVAILABLE),
@@ -321,12 +321,12 @@ def test_a_tokens_key_wraps_and_unwraps_and_does_not_come_out(token: SoftToken) 
 @needs_softhsm
 def test_a_wrong_pin_and_a_missing_module_are_said(token: SoftToken) -> None:
     with pytest.raises(RefusedError) as caught:
-        Token.open(MODULE, "wrong-pin", token.label)
+        Pkcs11Token.open(MODULE, "wrong-pin", token.label)
     assert (caught.value.reason, caught.value.actual) == (Reason.PASSPHRASE, "PinIncorrect")
     for module in ("", "libsofthsm2.so"):
         with pytest.raises(UnavailableError) as missing:
-            Token.open(module, PIN, token.label)
+            Pkcs11Token.open(module, PIN, token.label)
         assert missing.value.reason is Reason.UNSUPPORTED
     with pytest.raises(UnavailableError) as broken:
-        Token.open("/nonexistent/module.so", PIN, token.label)
+        Pkcs11Token.open("/nonexistent/module.so", PIN, token.label)
     assert broken.value.reason is Reason.UNAVAILABLE

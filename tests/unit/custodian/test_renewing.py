@@ -14,7 +14,7 @@ from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TLS_CERTIFICATE, TLS_KEY
 from keyquorum_custodian.keystore.rekey import reseal
-from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.record import SealingScheme
 from keyquorum_custodian.keystore.sealing.schemes import (
     PassphraseWrapping,
     Secret,
@@ -23,7 +23,7 @@ from keyquorum_custodian.keystore.sealing.schemes import (
     Wrapping,
 )
 from keyquorum_custodian.keystore.sealing.shares import new_shares
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.renewal import newest_roster, prepare
 from keyquorum_custodian.server.sealed_node import open_sealed
@@ -165,16 +165,16 @@ def sealed_by(committee: Committee, wrapping: Wrapping, secret: Secret) -> None:
     committee.secrets[ME] = secret
 
 
-def token(scheme: Scheme) -> Wrapping:
-    return TokenWrapping(Token.open(MODULE, PIN, a_token().label), scheme)
+def token(scheme: SealingScheme) -> Wrapping:
+    return TokenWrapping(Pkcs11Token.open(MODULE, PIN, a_token().label), scheme)
 
 
 SHARES, SECRET, WORDS = new_shares(2, 3)
 SCHEMES = [
     pytest.param(lambda: PassphraseWrapping("another", 1, 8 << 10), "another", id="passphrase"),
     pytest.param(lambda: SharesWrapping(SHARES, SECRET), WORDS[1:], id="slip39"),
-    pytest.param(lambda: token(Scheme.PKCS11), PIN, marks=needs_softhsm, id="pkcs11"),
-    pytest.param(lambda: token(Scheme.PKCS11_SEEDS), PIN, marks=needs_softhsm, id="pkcs11-seeds"),
+    pytest.param(lambda: token(SealingScheme.PKCS11), PIN, marks=needs_softhsm, id="pkcs11"),
+    pytest.param(lambda: token(SealingScheme.PKCS11_SEEDS), PIN, marks=needs_softhsm, id="pkcs11-seeds"),
 ]
 
 

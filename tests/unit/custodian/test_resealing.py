@@ -12,15 +12,15 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.ceremony.make import Seed
-from keyquorum_core.ceremony.states import Kind, State
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
-from keyquorum_custodian.decide.records import CeremonyRow, EpochRow
+from keyquorum_custodian.decide.records import CeremonyRecordRow, EpochRow
 from keyquorum_custodian.keystore.locked import SealedKeystore, peek_scheme
 from keyquorum_custodian.keystore.rekey import FOREIGN, SEALED_TABLES, reseal
-from keyquorum_custodian.keystore.sealing.record import Scheme, token_key_of
+from keyquorum_custodian.keystore.sealing.record import SealingScheme, token_key_of
 from keyquorum_custodian.keystore.sealing.schemes import (
     PassphraseWrapping,
     Secret,
@@ -29,7 +29,7 @@ from keyquorum_custodian.keystore.sealing.schemes import (
     Wrapping,
 )
 from keyquorum_custodian.keystore.sealing.shares import new_shares
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeed
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import name_leftovers, named_leftovers
@@ -41,8 +41,10 @@ pytestmark = pytest.mark.slow
 NOW = 1_700_000_000
 OLD = "the old passphrase"
 NEW = "the new passphrase"
-MAKING = CeremonyRow("c" * 32, Kind.GENERATE, "key-1", 1, State.PROPOSED, None, b"plan", ("olga",))
-NEXT = CeremonyRow("d" * 32, Kind.ROTATE, "key-1", 2, State.PROPOSED, None, b"plan", ())
+MAKING = CeremonyRecordRow(
+    "c" * 32, CeremonyKind.GENERATE, "key-1", 1, CeremonyState.PROPOSED, None, b"plan", ("olga",)
+)
+NEXT = CeremonyRecordRow("d" * 32, CeremonyKind.ROTATE, "key-1", 2, CeremonyState.PROPOSED, None, b"plan", ())
 SEEDS = {0: bytes([1]) * 32, 5: bytes([2]) * 32}
 PARTS = {0: bytes([3]) * 32}
 REBUILT = EpochRow("key-2", 4, "e" * 32, b"certificate")
@@ -142,7 +144,7 @@ def test_all_is_there_under_the_new_key_and_nothing_of_the_old_is_on_the_disk(tm
     assert not [value for value in old if value in on_disk(path)]
     store.close()
     assert not [value for value in old if value in on_disk(path)]
-    assert peek_scheme(path) is Scheme.SLIP39
+    assert peek_scheme(path) is SealingScheme.SLIP39
     with pytest.raises(StateError) as caught:
         Keystore.open(path, OLD)
     assert caught.value.reason is Reason.SEALED
@@ -243,7 +245,7 @@ def test_a_death_at_any_statement_leaves_one_scheme_or_the_other(tmp_path: Path)
     check_killed_everywhere(path, OLD, words[:2], lambda store: SharesWrapping(shares, secret), before)
 
 
-def keys_in(token: Token, label: str) -> list[bytes]:
+def keys_in(token: Pkcs11Token, label: str) -> list[bytes]:
     """The CKA_ID of the token's keys of that label. SoftHSM looks for what other processes made when a session is
     opened."""
     return sorted(token.seeds(label))
@@ -262,13 +264,13 @@ def test_seeds_to_a_token_with_deaths_at_any_statement_leave_nothing_there_after
     store.close()
 
     def to_token(store: Keystore) -> Wrapping:
-        return TokenWrapping(Token.open(MODULE, PIN, token.label), Scheme.PKCS11_SEEDS)
+        return TokenWrapping(Pkcs11Token.open(MODULE, PIN, token.label), SealingScheme.PKCS11_SEEDS)
 
     most = 0
 
     def look(store: Keystore, changed: bool) -> None:
         nonlocal most
-        opened = store.token or Token.open(MODULE, PIN, token.label)
+        opened = store.token or Pkcs11Token.open(MODULE, PIN, token.label)
         wrapping, seeds = keys_in(opened, WRAPPING), keys_in(opened, SEED)
         if changed:  # this start was logged in to the token
             assert (len(wrapping), len(seeds)) == (1, 2 * len(SEEDS))
@@ -293,14 +295,14 @@ def test_from_one_key_of_a_token_to_another_and_to_a_passphrase_leaves_no_key_of
     path = tmp_path / "k.db"
     store = full_keystore(path, cheap(OLD))
     before = contents(store)
-    reseal(store, TokenWrapping(Token.open(MODULE, PIN, token.label), Scheme.PKCS11))
+    reseal(store, TokenWrapping(Pkcs11Token.open(MODULE, PIN, token.label), SealingScheme.PKCS11))
     store.close()
     outcomes, number, dies = [], 0, True
     first = SealedKeystore.open(path)
     first.close()
     while dies:
         number += 1
-        dies = die_in_reseal(path, PIN, lambda store: TokenWrapping(_its(store), Scheme.PKCS11), number)
+        dies = die_in_reseal(path, PIN, lambda store: TokenWrapping(_its(store), SealingScheme.PKCS11), number)
         store = Keystore.open(path, PIN, module=MODULE)
         assert contents(store) == before
         assert len(keys_in(_its(store), WRAPPING)) == 1
@@ -314,7 +316,7 @@ def test_from_one_key_of_a_token_to_another_and_to_a_passphrase_leaves_no_key_of
     store = Keystore.open(path, NEW)
     assert contents(store) == before
     store.close()
-    opened = Token.open(MODULE, PIN, token.label)
+    opened = Pkcs11Token.open(MODULE, PIN, token.label)
     assert keys_in(opened, WRAPPING) == []
     opened.close()
 
@@ -323,7 +325,7 @@ def test_from_one_key_of_a_token_to_another_and_to_a_passphrase_leaves_no_key_of
 def test_a_named_key_that_opens_the_keystore_is_never_destroyed(tmp_path: Path) -> None:
     token = a_token()
     path = tmp_path / "k.db"
-    store = full_keystore(path, TokenWrapping(Token.open(MODULE, PIN, token.label), Scheme.PKCS11))
+    store = full_keystore(path, TokenWrapping(Pkcs11Token.open(MODULE, PIN, token.label), SealingScheme.PKCS11))
     key = token_key_of(store.sealing_record())
     assert key is not None
     with store.transaction():
@@ -335,6 +337,6 @@ def test_a_named_key_that_opens_the_keystore_is_never_destroyed(tmp_path: Path) 
     Keystore.open(path, PIN, module=MODULE).close()
 
 
-def _its(store: Keystore) -> Token:
+def _its(store: Keystore) -> Pkcs11Token:
     assert store.token is not None
     return store.token

@@ -18,9 +18,9 @@ from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing import token_session
 from keyquorum_custodian.keystore.sealing.module_thread import ModuleThread
-from keyquorum_custodian.keystore.sealing.record import Scheme, SealingRecord, TokenKey
+from keyquorum_custodian.keystore.sealing.record import SealingRecord, SealingScheme, TokenKey
 from keyquorum_custodian.keystore.sealing.schemes import PassphraseWrapping, TokenWrapping, unwrap
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_custodian.keystore.store import Keystore
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
 
@@ -41,8 +41,8 @@ def soft() -> SoftToken:
 
 
 @pytest.fixture
-def token(soft: SoftToken) -> Iterator[Token]:
-    opened = Token.open(MODULE, PIN, soft.label)
+def token(soft: SoftToken) -> Iterator[Pkcs11Token]:
+    opened = Pkcs11Token.open(MODULE, PIN, soft.label)
     opened.put_seed(KEY_ID, "seed", SEED)
     yield opened
     opened.session._refused, opened.session._tried_at = "", -10.0
@@ -55,7 +55,7 @@ def lose_sessions() -> None:
     ModuleThread.of(MODULE).call(lambda: token_session._restart(MODULE))
 
 
-def test_a_lost_login_is_renewed_without_the_caller_noticing(token: Token) -> None:
+def test_a_lost_login_is_renewed_without_the_caller_noticing(token: Pkcs11Token) -> None:
     before = token.mac(KEY_ID, b"message")
     lose_sessions()
     assert token.mac(KEY_ID, b"message") == before
@@ -64,7 +64,7 @@ def test_a_lost_login_is_renewed_without_the_caller_noticing(token: Token) -> No
     assert token.session.problem is None
 
 
-def test_a_token_that_is_away_is_said_and_used_again(token: Token, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_that_is_away_is_said_and_used_again(token: Pkcs11Token, monkeypatch: pytest.MonkeyPatch) -> None:
     before = token.mac(KEY_ID, b"message")
     label, token.session.label = token.session.label, "taken out"
     lose_sessions()
@@ -79,7 +79,7 @@ def test_a_token_that_is_away_is_said_and_used_again(token: Token, monkeypatch: 
     assert token.session.problem is None
 
 
-def test_a_pin_that_was_refused_is_not_tried_again(token: Token, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pin_that_was_refused_is_not_tried_again(token: Pkcs11Token, monkeypatch: pytest.MonkeyPatch) -> None:
     attempts = []
     real = token_session.TokenSession._log_in
 
@@ -100,7 +100,7 @@ def test_a_pin_that_was_refused_is_not_tried_again(token: Token, monkeypatch: py
     token.session._pin = PIN
 
 
-async def test_a_module_that_hangs_delays_only_its_callers_until_their_deadline(token: Token) -> None:
+async def test_a_module_that_hangs_delays_only_its_callers_until_their_deadline(token: Pkcs11Token) -> None:
     before, answer = token.mac(KEY_ID, b"message"), threading.Event()
     thread = ModuleThread.of(MODULE)
     with pytest.raises(UnavailableError) as first:
@@ -124,19 +124,19 @@ def keystore(path: Path, sealing: PassphraseWrapping | TokenWrapping) -> Keystor
 
 
 def test_a_token_that_does_not_open_what_it_sealed_changes_nothing(
-    tmp_path: Path, token: Token, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, token: Pkcs11Token, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = keystore(tmp_path / "k.db", PassphraseWrapping("old", 1, 8 << 10))
     before = store.identity().seeds()
     with monkeypatch.context() as patched:
-        patched.setattr(Token, "mac", lambda self, key_id, message: os.urandom(32))
+        patched.setattr(Pkcs11Token, "mac", lambda self, key_id, message: os.urandom(32))
         with pytest.raises(UnavailableError, match="nothing was changed") as caught:
-            reseal(store, TokenWrapping(token, Scheme.PKCS11))
+            reseal(store, TokenWrapping(token, SealingScheme.PKCS11))
     assert caught.value.reason is Reason.UNSUPPORTED
     with monkeypatch.context() as patched:
         patched.setattr(token_session.TokenSession, "mechanisms", lambda self: set())
         with pytest.raises(UnavailableError, match="CKM_SHA256_HMAC"):
-            reseal(store, TokenWrapping(token, Scheme.PKCS11))
+            reseal(store, TokenWrapping(token, SealingScheme.PKCS11))
     assert token.seeds(SEALED) == set()
     store.close()
     store = Keystore.open(tmp_path / "k.db", "old")
@@ -148,8 +148,8 @@ def test_a_record_of_the_first_release_opens(soft: SoftToken) -> None:
     """The token itself encrypted it, with CKM_AES_GCM."""
     from pkcs11 import Attribute, GCMParams, KeyType, Mechanism
 
-    opened, key_id, kek = Token.open(MODULE, PIN, soft.label), b"\x07" * 16, os.urandom(32)
-    record = SealingRecord(Scheme.PKCS11, "ch-1", TokenKey(soft.label, opened.serial, key_id), bytes(range(12)))
+    opened, key_id, kek = Pkcs11Token.open(MODULE, PIN, soft.label), b"\x07" * 16, os.urandom(32)
+    record = SealingRecord(SealingScheme.PKCS11, "ch-1", TokenKey(soft.label, opened.serial, key_id), bytes(range(12)))
 
     def seal(session: object) -> bytes:
         key = session.generate_key(  # type: ignore[attr-defined]

@@ -14,7 +14,7 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.recovery import WAITING_SECONDS
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.decide.owners.members import require_member
-from keyquorum_custodian.transitions.requests import Requests
+from keyquorum_custodian.transitions.requests import AdminRequests
 from keyquorum_custodian.trust import owners
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.owners import Owners, add_owner
@@ -123,7 +123,7 @@ def test_new_operators_are_installed_without_a_restart_only_if_nothing_else_chan
 def test_a_withdrawn_question_is_asked_again_and_a_rejected_one_is_not(committee):
     node = committee.open("ch-1")
     approvals = node.ceremonies.approvals
-    requests = Requests(node.keystore, approvals, "roster")
+    requests = AdminRequests(node.keystore, approvals, "roster")
     for about in ("first", "second", "first"):
         assert not requests.approved([about], [about])
         (asked,) = approvals.pending()

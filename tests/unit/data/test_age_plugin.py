@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keyquorum.data.age import bech32
-from keyquorum.data.age.plugin import Conversation, unwrap
+from keyquorum.data.age.plugin import AgeConversation, unwrap
 from keyquorum.data.age.stanza import Stanza
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from tests.fuzz.small_secrets import from_age, stanza
@@ -30,8 +30,8 @@ def test_bech32_is_that_of_the_standard():
 
 @given(st.binary(max_size=150))
 def test_a_body_of_any_length_is_read_back(body):
-    Conversation(io.BytesIO(), sent := io.BytesIO()).send("msg", 1, body=body)
-    message = Conversation(io.BytesIO(sent.getvalue()), io.BytesIO()).read()
+    AgeConversation(io.BytesIO(), sent := io.BytesIO()).send("msg", 1, body=body)
+    message = AgeConversation(io.BytesIO(sent.getvalue()), io.BytesIO()).read()
     assert (message.command, message.arguments, message.body) == ("msg", ["1"], body)
 
 
@@ -50,6 +50,6 @@ def test_a_file_with_many_stanzas_does_not_use_up_the_quota():
         asked.append(profile)
         raise RefusedError(Reason.UNSEAL, "no")
 
-    unwrap(Conversation(io.BytesIO(from_age(*[stanza()] * 50)), answers), refuse)
+    unwrap(AgeConversation(io.BytesIO(from_age(*[stanza()] * 50)), answers), refuse)
     assert asked == ["profile"] * 8
     assert answers.getvalue().startswith(b"-> error internal\n")

@@ -16,9 +16,9 @@ from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, body_digest, encrypt_blocks, plaintext_before, trailer
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.header import DataSetHeader, Description, make_header
+from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader, make_header
 from keyquorum_core.datasets.listing import read_listing
-from keyquorum_core.datasets.parts import DataInput, Parts, encode_parts, inputs_digest
+from keyquorum_core.datasets.parts import DataInput, DataSetParts, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable, sealing_context, seed_keys
 from keyquorum_core.derivation import contributions
 from keyquorum_core.errors import Reason
@@ -35,7 +35,7 @@ SEEDS = dict(enumerate(map(bytes.fromhex, DOCUMENT["seeds"])))
 KEYS = seed_keys(SUITE, contributions(SEEDS, sealing_context("demo", 1, SUITE)))
 TO, HEADER = SealingKey.open(VALID["key"]), DataSetHeader.open(VALID["header"])
 OWNER = Identity.generate()
-ABOUT = Description("demo", "alice", OWNER.public, "cohort", "research")
+ABOUT = DataSetDescription("demo", "alice", OWNER.public, "cohort", "research")
 
 
 def key_of(header):
@@ -91,7 +91,7 @@ def test_every_quorum_opens_and_every_other_set_lacks_a_part_that_the_key_depend
     inputs, everything = [DataInput(header.encoded)], header.open_parts(keys)
     for names in subsets(quorum.ids):
         held = {index for name in names for index in quorum.indices_of(name)}
-        parts = Parts(inputs)
+        parts = DataSetParts(inputs)
         assert parts.add(encode_parts(inputs_digest(inputs), [{index: everything[index] for index in held}])) == ""
         if quorum.is_qualified(names):
             assert parts.key(0) == secret

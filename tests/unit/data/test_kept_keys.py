@@ -4,14 +4,14 @@ import os
 from unittest.mock import Mock
 
 from keyquorum.data.small import cipher
-from keyquorum.data.small.cipher import AsyncCipher, Room
+from keyquorum.data.small.cipher import AsyncCipher, KeyCacheLimit
 from keyquorum_core.derivation import KEY_CHECK_SIZE
 from keyquorum_core.release.ciphertext import SlotKey
 from keyquorum_core.release.slots import SLOT_BYTES
 
 
 async def test_many_ciphers_keep_no_more_than_one_and_a_busy_one_loses_its_own_keys():
-    session, room = Mock(), Room()
+    session, room = Mock(), KeyCacheLimit()
     session.profile.principal.return_value.name = "alice"
     room.limit = 30
     quiet, *busy = (AsyncCipher(session, "app", f"n{each}", ("research", ""), 3600, 0, room) for each in range(4))

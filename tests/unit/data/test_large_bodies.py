@@ -16,12 +16,12 @@ from keyquorum_core.datasets.body import (
     encrypt_blocks,
     plaintext_before,
 )
-from keyquorum_core.datasets.header import Description
+from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.samples.signed_vectors import load
 
 DOCUMENT = load("data-set-blake3")
-KEY, ABOUT = bytes.fromhex(DOCUMENT["body_key"]), Description.parse(DOCUMENT["vectors"][0]["envelope"])
+KEY, ABOUT = bytes.fromhex(DOCUMENT["body_key"]), DataSetDescription.parse(DOCUMENT["vectors"][0]["envelope"])
 
 
 def plaintext(size=DOCUMENT["plaintext_size"]):
@@ -50,7 +50,7 @@ def test_the_digests_are_pinned():
     assert body_digest(digests, "blake3") == ABOUT.body_sha256 != body_digest(digests)
     assert ABOUT.digest == DOCUMENT["digest"]
     for vector in DOCUMENT["vectors"][1:]:
-        assert reason(Description.parse, vector["envelope"]) == vector["error"]
+        assert reason(DataSetDescription.parse, vector["envelope"]) == vector["error"]
 
 
 @pytest.mark.slow

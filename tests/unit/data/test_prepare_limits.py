@@ -12,7 +12,7 @@ import pytest
 
 from keyquorum.prepare.reading import delimited, grid, unpacking
 from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import Request
+from keyquorum.prepare.reading.table import ColumnRequest
 from keyquorum.prepare.writing import writing
 from keyquorum_core.errors import MalformedError, Reason
 from tests.support.samples.preparing import prepared, read, write
@@ -48,7 +48,7 @@ def test_a_small_file_that_unpacks_to_gigabytes_is_refused_before_it_is_unpacked
 def test_long_values_are_unpacked_in_small_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, suffix: str) -> None:
     monkeypatch.setattr(unpacking, "AT_ONCE", 100_000)
     source = repeated(tmp_path / f"in{suffix}", 500, 1000)
-    sizes = [batch.num_rows for batch in Input([source], Request(frozenset())).batches()]
+    sizes = [batch.num_rows for batch in Input([source], ColumnRequest(frozenset())).batches()]
     assert sum(sizes) == 500
     assert max(sizes) <= 100
     found = read(prepared(KEEP, source, tmp_path / "out.parquet").output)

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 from obstore.store import MemoryStore
 
-from keyquorum.data.small.stock import Level, Stock, levels
-from keyquorum_coordinator.data.stocks import Stocks
+from keyquorum.data.small.stock import Level, SlotReserve, levels
+from keyquorum_coordinator.data.stocks import Reserves
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.release.slots import Scope
+from keyquorum_core.release.slots import SlotScope
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-SCOPE = Scope("app", "alice", "rows", "research", "")
+SCOPE = SlotScope("app", "alice", "rows", "research", "")
 TAKE_AND_CRASH = """
 import os, pathlib, sys
 from keyquorum.data.small.stock import Stock
@@ -33,7 +33,7 @@ os._exit(9)
 
 
 def reserve(folder, epoch=1):
-    return Stock(folder, SCOPE, epoch, bytes([epoch]) * 32)
+    return SlotReserve(folder, SCOPE, epoch, bytes([epoch]) * 32)
 
 
 def entries(count):
@@ -104,7 +104,7 @@ def test_the_file_of_release_4_is_taken_over_once_if_it_is_unused(tmp_path, epoc
 
 
 async def test_the_coordinator_accepts_one_of_several_claims_on_the_same_copy():
-    stocks, peer = Stocks(Objects(MemoryStore())), SimpleNamespace(name="alice", actor="alice", delegation=None)
+    stocks, peer = Reserves(Objects(MemoryStore())), SimpleNamespace(name="alice", actor="alice", delegation=None)
 
     def exchange(**fields):
         return stocks.exchange(peer, pb.StockRequest(key_id="app", name="rows", scope=bytes(32), **fields))

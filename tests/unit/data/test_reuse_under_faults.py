@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.data.small import source
-from keyquorum.data.small.cipher import AsyncCipher, Room
+from keyquorum.data.small.cipher import AsyncCipher, KeyCacheLimit
 from keyquorum.gateway.callers import add_caller
-from keyquorum.gateway.calls import Metrics
-from keyquorum.gateway.http import Head
+from keyquorum.gateway.calls import GatewayMetrics
+from keyquorum.gateway.http import RequestHead
 from keyquorum.gateway.keys import Keyring
 from keyquorum.gateway.kubernetes import KmsPlugin
 from keyquorum.gateway.shares import Shares
@@ -38,15 +38,15 @@ class Scene:
         session.unlocked.return_value = Mock(**{"identity.public.to_bytes.return_value": b"alice"})
         session.newest = self.newest
         session.require_not_ended = Mock()
-        monkeypatch.setattr(source, "Epochs", lambda *_: SimpleNamespace(keep=self.keep))
-        monkeypatch.setattr(source, "StockCopies", lambda *_: AsyncMock(left=0, **NO_COPY))
+        monkeypatch.setattr(source, "SecretEpochs", lambda *_: SimpleNamespace(keep=self.keep))
+        monkeypatch.setattr(source, "ReserveCopies", lambda *_: AsyncMock(left=0, **NO_COPY))
         monkeypatch.setattr(source, "most_slots", lambda _: 1000)
-        monkeypatch.setattr(source.Source, "_new", self.new)
-        monkeypatch.setattr(source.Source, "_open", self.open)
-        self.cipher = AsyncCipher(session, "app", "app", ("research", ""), "1d", 2, Room())
+        monkeypatch.setattr(source.SlotKeySource, "_new", self.new)
+        monkeypatch.setattr(source.SlotKeySource, "_open", self.open)
+        self.cipher = AsyncCipher(session, "app", "app", ("research", ""), "1d", 2, KeyCacheLimit())
         self.token = add_caller(folder / "g.toml", "a", ["app"], ["encrypt", "decrypt"], None, {"classification": "a"})
-        self.keyring = Keyring(folder / "g.toml", lambda _: self.cipher, Metrics(), timeout=60, check_every=0)
-        self.transit = Transit(self.keyring, Mock(), Shares(list, Metrics()))
+        self.keyring = Keyring(folder / "g.toml", lambda _: self.cipher, GatewayMetrics(), timeout=60, check_every=0)
+        self.transit = Transit(self.keyring, Mock(), Shares(list, GatewayMetrics()))
 
     async def newest(self, *_):
         return Mock(epoch=self.epoch, certificate_sha256=str(self.epoch))
@@ -67,7 +67,7 @@ class Scene:
         return {each.to_bytes(): self.keys.get(each.to_bytes(), unknown) for each in headers}
 
     async def call(self, route, **body):
-        head = Head("PUT", f"/v1/transit/{route}/app", {b"x-vault-token": self.token.encode()}, "unix", 0)
+        head = RequestHead("PUT", f"/v1/transit/{route}/app", {b"x-vault-token": self.token.encode()}, "unix", 0)
         return await self.transit.answer(head, json.dumps(body).encode())
 
 
@@ -179,8 +179,8 @@ async def test_a_delayed_answer_does_not_extend_reuse(scene, monkeypatch):
 
         return call
 
-    monkeypatch.setattr(source.Source, "_new", delayed(scene.new))
-    monkeypatch.setattr(source.Source, "_open", delayed(scene.open))
+    monkeypatch.setattr(source.SlotKeySource, "_new", delayed(scene.new))
+    monkeypatch.setattr(source.SlotKeySource, "_open", delayed(scene.open))
     assert await scene.cipher.decrypt(made) == b"kept"
     assert scene.cipher._decrypt_at_once(made, b"") is None
     later = await scene.cipher.encrypt(b"")
@@ -195,7 +195,7 @@ async def test_an_answer_that_arrives_after_the_cipher_was_closed_is_not_kept(sc
         scene.cipher.close()
         return await scene.open(*arguments)
 
-    monkeypatch.setattr(source.Source, "_open", closing)
+    monkeypatch.setattr(source.SlotKeySource, "_open", closing)
     assert await scene.cipher.decrypt(made) == b"kept"
     assert (await scene.cipher.decrypt_many([made]))[0].reason is Reason.STATE
 
@@ -206,7 +206,7 @@ async def test_the_kubernetes_key_id_changes_with_each_edit_that_changes_the_key
 
     def open_cipher(settings):
         labels = settings.classification, settings.export_control
-        scene.cipher = AsyncCipher(scene.session, settings.key, settings.name, labels, 0, 2, Room())
+        scene.cipher = AsyncCipher(scene.session, settings.key, settings.name, labels, 0, 2, KeyCacheLimit())
         return scene.cipher
 
     async def key_id(section):
@@ -220,7 +220,7 @@ async def test_the_kubernetes_key_id_changes_with_each_edit_that_changes_the_key
         return stated.key_id
 
     (file := tmp_path / "kms.toml").write_text("")
-    keyring = Keyring(file, open_cipher, Metrics(), timeout=60, check_every=0, probed="etcd")
+    keyring = Keyring(file, open_cipher, GatewayMetrics(), timeout=60, check_every=0, probed="etcd")
     plugin, context = KmsPlugin(keyring, "etcd", Mock()), Mock(abort=AsyncMock(side_effect=AssertionError))
     first = await key_id("")
     assert await key_id(edit) != first

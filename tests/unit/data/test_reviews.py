@@ -8,7 +8,7 @@ from keyquorum.console.rendering import render
 from keyquorum.jobs.reviews.items import ShownFile, _lines
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.review import Decision, Reviewer, make_lock
+from keyquorum_core.datasets.review import ReviewDecision, Reviewer, make_lock
 from keyquorum_core.errors import Reason
 from tests.fuzz.reviews import PARSERS
 from tests.support.ceremonies import refused
@@ -23,9 +23,10 @@ def test_the_vectors_pin_each_format():
     assert read["lock"].key([read["lock"].shares(owner.identity, key)["lab"]]).hex() == vectors["lock"]["key"]
     envelopes = [vectors["decision"]["envelope"]]
     assert (
-        Decision.among(envelopes, subject.digest, "lab", {"hospital": owner.identity})["hospital"].content(key) == b"no"
+        ReviewDecision.among(envelopes, subject.digest, "lab", {"hospital": owner.identity})["hospital"].content(key)
+        == b"no"
     )
-    assert not Decision.among(envelopes, "1" * 64, "lab", {"hospital": owner.identity})
+    assert not ReviewDecision.among(envelopes, "1" * 64, "lab", {"hospital": owner.identity})
     assert read["terms"].payload() == b'{"not_after":2,"note":"","outputs":{"mean":16},"review_outputs":true,"runs":1}'
     assert read["end"].payload() == b'{"bundle_size":1024,"exit_code":3,"outcome":"failed","reason":""}'
 

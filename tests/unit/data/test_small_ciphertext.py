@@ -15,13 +15,13 @@ from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.ciphertext import Header, SlotKey
 from keyquorum_core.release.key_request import open_key_request
-from keyquorum_core.release.slots import Scope, most_slots
-from keyquorum_core.release.stock_copy import open_stock, sign_stock, spare_digest, stock_digest
+from keyquorum_core.release.slots import SlotScope, most_slots
+from keyquorum_core.release.stock_copy import open_reserve, reserve_digest, sign_reserve, spare_digest
 from scripts.vectors.owners.make_small_vectors import ALICE, REQUEST
 from tests.support.samples.signed_vectors import load
 
 FILE = load("small-ciphertext")
-SCOPE = Scope(**FILE["scope"])
+SCOPE = SlotScope(**FILE["scope"])
 OWNER = PublicIdentity.from_bytes(base64.b64decode(FILE["owner"]))
 
 
@@ -39,7 +39,9 @@ def replay(vector):
         change, value = open_owners(vector["envelope"])
         assert (change.digest, value.topic.tag, value.oldest) == (vector["digest"], vector["tag"], 2)
     elif vector["operation"] == "stock":
-        entries = open_stock(vector["envelope"], OWNER, stock_digest(SCOPE.digest, FILE["certificate_sha256"], OWNER))
+        entries = open_reserve(
+            vector["envelope"], OWNER, reserve_digest(SCOPE.digest, FILE["certificate_sha256"], OWNER)
+        )
         assert [[each.hex() for each in entry] for entry in entries] == vector["entries"]
     else:
         ciphertext = bytes.fromhex(vector["ciphertext"])
@@ -77,13 +79,13 @@ def test_the_layout_is_that_of_the_specification():
 
 def test_the_copy_of_a_stock_has_the_bytes_of_the_specification():
     made_for = H("keyquorum/v1/stock", SCOPE.digest, b"ab" * 32, OWNER.to_bytes())
-    assert stock_digest(SCOPE.digest, "ab" * 32, OWNER) == made_for
-    envelope = sign_stock(ALICE, made_for, [(b"t" * 24, b"c" * 16)])
+    assert reserve_digest(SCOPE.digest, "ab" * 32, OWNER) == made_for
+    envelope = sign_reserve(ALICE, made_for, [(b"t" * 24, b"c" * 16)])
     expected = b'{"entries":"%s","made_for":"%s"}' % (base64.b64encode(b"t" * 24 + b"c" * 16), made_for.hex().encode())
     assert peek_payload(envelope, "application/vnd.keyquorum.stock.v1+json", "stock") == expected
     largest = [(bytes(24), bytes(16))] * 1000
-    assert open_stock(sign_stock(ALICE, made_for, largest), OWNER, made_for) == largest
-    assert open_stock(sign_stock(ALICE, made_for, []), OWNER, made_for) == []
+    assert open_reserve(sign_reserve(ALICE, made_for, largest), OWNER, made_for) == largest
+    assert open_reserve(sign_reserve(ALICE, made_for, []), OWNER, made_for) == []
     assert spare_digest(made_for) == H("keyquorum/v1/spare-slots", made_for)
 
 

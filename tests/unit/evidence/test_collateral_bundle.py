@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.attestation.formats.collateral_files import Span
+from keyquorum_core.attestation.formats.collateral_files import ValidityPeriod
 from keyquorum_core.collateral.bundle import Signers, open_bundle, sign_bundle
 from keyquorum_core.crypto.signing import Identity, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError
@@ -48,5 +48,5 @@ def test_only_the_signer_of_enough_operators_counts():
 
 @pytest.mark.parametrize(("lives", "limit", "first"), [(30, 99, 23), (30, 20, 13), (1, 99, 0.5)])
 def test_warnings_begin_a_week_ahead_but_not_for_a_fresh_file(lives, limit, first):
-    span = Span("amd-crl", "list", 0, lives * DAY).within({"amd-crl": limit * DAY})
+    span = ValidityPeriod("amd-crl", "list", 0, lives * DAY).within({"amd-crl": limit * DAY})
     assert (span.due(first * DAY - 1), span.due(first * DAY)) == (False, True)

@@ -22,7 +22,13 @@ from keyquorum_core.attestation.tpm2.appraisal import (
     evaluate,
 )
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
-from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, VerifiedQuote, qualifying_data, verify, verify_parsed
+from keyquorum_core.attestation.tpm2.verify import (
+    Tpm2Evidence,
+    VerifiedTpmQuote,
+    qualifying_data,
+    verify,
+    verify_parsed,
+)
 from keyquorum_core.attestation.tpm_counters import QuoteState, proceed
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.tpm2 import judge_tpm2
@@ -37,14 +43,14 @@ def refused(reason: Reason, call: Callable[[], object]) -> KeyquorumError:
     return caught.value
 
 
-def check(made: Tpm2Evidence) -> VerifiedQuote:
+def check(made: Tpm2Evidence) -> VerifiedTpmQuote:
     return verify(made.to_bytes())
 
 
 NOW = 1_800_000_000
 
 
-def check_reference(verified: VerifiedQuote, values: Tpm2ReferenceValues) -> None:
+def check_reference(verified: VerifiedTpmQuote, values: Tpm2ReferenceValues) -> None:
     require(evaluate(verified, values, now=NOW)[0])
 
 
@@ -479,7 +485,7 @@ def test_no_reference_value_can_be_left_out(name: str) -> None:
 # One quote after another
 
 
-def later(**changes: Any) -> VerifiedQuote:
+def later(**changes: Any) -> VerifiedTpmQuote:
     return check(evidence(fields=replace(QuoteFields(), **changes)))
 
 

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from keyquorum_core.attestation.tpm2.credential import activate_credential, kdfa, kdfe, make_credential
 from keyquorum_core.attestation.tpm2.endorsement import verify_ek_certificates
-from keyquorum_core.attestation.tpm2.enrolment import ENROLMENT_SECONDS, Candidate, challenge
+from keyquorum_core.attestation.tpm2.enrolment import ENROLMENT_SECONDS, EnrolmentCandidate, challenge
 from keyquorum_core.attestation.tpm2.structures import HASHES, Public, parse_public
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from tests.support.machines.soft_tpm import soft_key
@@ -270,6 +270,6 @@ def test_any_candidate_is_judged_with_the_typed_error(
     certificates: list[bytes], ek_public: bytes, ak_public: bytes
 ) -> None:
     with pytest.raises(KeyquorumError):
-        challenge(Candidate(tuple(certificates), ek_public, ak_public), pinned_roots={maker().root}, now=NOW)
+        challenge(EnrolmentCandidate(tuple(certificates), ek_public, ak_public), pinned_roots={maker().root}, now=NOW)
     with pytest.raises(KeyquorumError):
         verify_ek_certificates(certificates, pinned_roots={maker().root}, now=NOW)

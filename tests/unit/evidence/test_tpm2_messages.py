@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from keyquorum_core.attestation.tpm2.credential import Credential
-from keyquorum_core.attestation.tpm2.enrolment import Candidate, challenge
+from keyquorum_core.attestation.tpm2.enrolment import EnrolmentCandidate, challenge
 from keyquorum_core.attestation.tpm2.messages import (
     answer_bytes,
     candidate_bytes,
@@ -22,7 +22,7 @@ from keyquorum_core.attestation.tpm2.messages import (
 from keyquorum_core.errors import MalformedError
 from tests.support.machines.tpm_maker import NOW, maker
 
-CANDIDATE = Candidate((b"ek", b"issuer"), b"\x00\x01e", b"\x00\x01a")
+CANDIDATE = EnrolmentCandidate((b"ek", b"issuer"), b"\x00\x01e", b"\x00\x01a")
 CREDENTIAL = Credential(b"\x00\x01i", b"\x00\x01s")
 PENDING = challenge(maker().candidate(), pinned_roots={maker().root}, now=NOW)[1]
 

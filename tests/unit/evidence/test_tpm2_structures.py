@@ -16,8 +16,8 @@ from keyquorum_core.attestation.tpm2.structures import (
     Attributes,
     PcrSelection,
     Public,
-    Quote,
-    Scheme,
+    SignatureScheme,
+    TpmQuote,
     parse_public,
     parse_quote,
     parse_signature,
@@ -101,9 +101,9 @@ def test_truncated_padded_and_concatenated_structures_are_malformed() -> None:
 def test_a_signature_is_read_by_its_scheme() -> None:
     quote = QuoteFields().to_bytes()
     by_rsa = parse_signature(soft_key().sign(quote, "rsapss", "sha384"))
-    assert (by_rsa.scheme, by_rsa.hash_id, len(by_rsa.parts)) == (Scheme.RSAPSS, 0x000C, 1)
+    assert (by_rsa.scheme, by_rsa.hash_id, len(by_rsa.parts)) == (SignatureScheme.RSAPSS, 0x000C, 1)
     by_ecc = parse_signature(soft_key("p384").sign(quote))
-    assert (by_ecc.scheme, [len(each) for each in by_ecc.parts]) == (Scheme.ECDSA, [48, 48])
+    assert (by_ecc.scheme, [len(each) for each in by_ecc.parts]) == (SignatureScheme.ECDSA, [48, 48])
 
 
 @pytest.mark.parametrize("algorithm", [0x0005, 0x0010, 0x001A, 0x001C])
@@ -223,7 +223,7 @@ def test_any_change_to_a_structure_gives_another_or_the_typed_error(data: st.Dat
         if isinstance(parsed, Public):
             assert sized(parsed.area) == changed
             key_of(parsed)
-        elif isinstance(parsed, Quote):
+        elif isinstance(parsed, TpmQuote):
             assert parsed.signed == changed
     except KeyquorumError:
         pass

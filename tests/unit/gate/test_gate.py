@@ -20,12 +20,12 @@ from keyquorum_core.crypto.signing import Identity, sign, sign_many
 from keyquorum_core.derivation import Combiner, context
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job import manifest
-from keyquorum_core.release.protocol import NO_LEASE, Leaf, LeaseTerms, open_share, open_window, verify_answer
+from keyquorum_core.release.protocol import NO_LEASE, LeaseTerms, ReleaseEntry, open_share, open_window, verify_answer
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.release.checks import CHECKS
 from keyquorum_custodian.decide.release.leaf import LEAF_SKEW
 from keyquorum_custodian.decide.release.request import NOWHERE
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import START, Clock
 from tests.support.bed.committee import found_committee
@@ -53,7 +53,7 @@ def clock(built: tuple[Committee, Clock]) -> Clock:
 
 
 @pytest.fixture
-def node(committee: Committee) -> Node:
+def node(committee: Committee) -> CustodianNode:
     return committee.nodes["ch-1"]
 
 
@@ -67,7 +67,7 @@ def worker() -> tuple[RecipientKey, Identity]:
 
 def test_the_owner_gets_shares_that_combine_to_the_job_key(committee: Committee) -> None:
     request = committee.owner_request()
-    leaf = Leaf.parse(request.leaf)
+    leaf = ReleaseEntry.parse(request.leaf)
     _, payload = manifest.open_manifest(request.manifest, committee.owner.identity.public)
     subject = manifest.subject(payload)
     combiner = Combiner(committee.quorum, context("key-1", 1, "job", subject))
@@ -86,20 +86,20 @@ def test_the_owner_gets_shares_that_combine_to_the_job_key(committee: Committee)
 
 
 def test_an_attested_worker_gets_the_same_contributions_as_the_owner(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     envelope = signed(committee)
     mine = committee.owner_request(envelope)
     theirs = committee.worker_request(committee.evidence(*worker), envelope)
     shares = [
-        open_share(node.gate.release(request), key, Leaf.parse(request.leaf).hash(), committee.quorum)
+        open_share(node.gate.release(request), key, ReleaseEntry.parse(request.leaf).hash(), committee.quorum)
         for request, key in ((mine, committee.owner.recipient), (theirs, worker[0]))
     ]
     assert shares[0].contributions == shares[1].contributions
     assert (shares[0].lease, shares[1].lease) == (NO_LEASE, LeaseTerms(3600, 1800))
 
 
-def test_a_repeated_request_is_answered_again_and_counted_once(committee: Committee, node: Node) -> None:
+def test_a_repeated_request_is_answered_again_and_counted_once(committee: Committee, node: CustodianNode) -> None:
     request = committee.owner_request()
     node.gate.release(request)
     count = release_count(node.keystore)
@@ -108,11 +108,11 @@ def test_a_repeated_request_is_answered_again_and_counted_once(committee: Commit
 
 
 def test_a_release_on_development_evidence_is_recorded_as_such(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     request = committee.worker_request(committee.evidence(*worker))
     node.gate.release(request)
-    leaf_hash = Leaf.parse(request.leaf).hash()
+    leaf_hash = ReleaseEntry.parse(request.leaf).hash()
     rows = node.keystore._rows("SELECT development, leaf FROM releases WHERE leaf_hash = ?", leaf_hash)
     assert rows == [(1, request.leaf)]
     assert any("DEVELOPMENT" in warning for warning in node.warnings())
@@ -151,7 +151,7 @@ def test_the_list_of_checks_is_the_one_of_the_design() -> None:
     [("manifest", 1 << 20, "manifest"), ("evidence", 4 << 20, "leaf"), ("leaf", 8192, "leaf")],
 )
 def test_what_is_too_large_is_refused_before_anything_is_computed_over_it(
-    committee: Committee, node: Node, member: str, size: int, check: str, monkeypatch: pytest.MonkeyPatch
+    committee: Committee, node: CustodianNode, member: str, size: int, check: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     too_large: dict[str, Any] = {member: bytes(size + 1)}
     request = dataclasses.replace(committee.owner_request(), **too_large)
@@ -168,7 +168,7 @@ def test_what_is_too_large_is_refused_before_anything_is_computed_over_it(
     assert size + 1 not in hashed
 
 
-def test_an_expired_roster_ends_all_releases(committee: Committee, node: Node, clock: Clock) -> None:
+def test_an_expired_roster_ends_all_releases(committee: Committee, node: CustodianNode, clock: Clock) -> None:
     request = committee.owner_request()
     now, clock.now = clock.now, committee.roster.expires_at
     try:
@@ -187,20 +187,20 @@ def _without_signatures(envelope: bytes, keep: int) -> bytes:
 
 
 @pytest.mark.parametrize("keep", [0, 1])
-def test_a_manifest_with_a_missing_signature_is_refused(committee: Committee, node: Node, keep: int) -> None:
+def test_a_manifest_with_a_missing_signature_is_refused(committee: Committee, node: CustodianNode, keep: int) -> None:
     request = committee.owner_request()
     broken = dataclasses.replace(request, manifest=_without_signatures(request.manifest, keep))
     refused(node, broken, "manifest", Reason.SIGNATURE_MISSING)
 
 
-def test_a_manifest_with_an_extra_signature_is_refused(committee: Committee, node: Node) -> None:
+def test_a_manifest_with_an_extra_signature_is_refused(committee: Committee, node: CustodianNode) -> None:
     request = committee.owner_request()
     payload = base64.b64decode(json.loads(request.manifest)["payload"])
     both = sign_many((committee.owner.identity, Identity.generate()), manifest.MANIFEST_TYPE, payload)
     refused(node, dataclasses.replace(request, manifest=both), "manifest", Reason.SIGNATURE_EXTRA)
 
 
-def test_a_manifest_signed_by_somebody_else_is_refused(committee: Committee, node: Node) -> None:
+def test_a_manifest_signed_by_somebody_else_is_refused(committee: Committee, node: CustodianNode) -> None:
     request = committee.owner_request()
     payload = base64.b64decode(json.loads(request.manifest)["payload"])
     forged = sign(Identity.generate(), manifest.MANIFEST_TYPE, payload)
@@ -209,7 +209,7 @@ def test_a_manifest_signed_by_somebody_else_is_refused(committee: Committee, nod
 
 
 @pytest.mark.parametrize("half", [0, 1])
-def test_a_manifest_with_one_wrong_signature_is_refused(committee: Committee, node: Node, half: int) -> None:
+def test_a_manifest_with_one_wrong_signature_is_refused(committee: Committee, node: CustodianNode, half: int) -> None:
     """A hybrid signature is both: breaking one algorithm is not enough (G4)."""
     request = committee.owner_request()
     payload = base64.b64decode(json.loads(request.manifest)["payload"])
@@ -220,7 +220,7 @@ def test_a_manifest_with_one_wrong_signature_is_refused(committee: Committee, no
     assert error.details["algorithm"] == ("Ed25519", "ML-DSA-65")[half]
 
 
-def test_a_manifest_with_a_changed_byte_is_refused(committee: Committee, node: Node) -> None:
+def test_a_manifest_with_a_changed_byte_is_refused(committee: Committee, node: CustodianNode) -> None:
     request = committee.owner_request()
     document = json.loads(request.manifest)
     payload = base64.b64decode(document["payload"]).replace(b'"gpus":0', b'"gpus":9')
@@ -228,7 +228,7 @@ def test_a_manifest_with_a_changed_byte_is_refused(committee: Committee, node: N
     refused(node, dataclasses.replace(request, manifest=json.dumps(document).encode()), "manifest", Reason.SIGNATURE)
 
 
-def test_the_manifest_of_an_unknown_owner_is_refused(committee: Committee, node: Node) -> None:
+def test_the_manifest_of_an_unknown_owner_is_refused(committee: Committee, node: CustodianNode) -> None:
     mallory = Identity.generate()
     forged = manifest.sign_manifest(committee.manifest(owner="mallory", owner_identity=mallory.public), mallory)
     request = dataclasses.replace(committee.owner_request(), manifest=forged)
@@ -236,13 +236,13 @@ def test_the_manifest_of_an_unknown_owner_is_refused(committee: Committee, node:
     assert error.actual == "mallory"
 
 
-def test_a_known_owner_s_name_does_not_help_an_unknown_identity(committee: Committee, node: Node) -> None:
+def test_a_known_owner_s_name_does_not_help_an_unknown_identity(committee: Committee, node: CustodianNode) -> None:
     mallory = Identity.generate()
     forged = manifest.sign_manifest(committee.manifest(owner_identity=mallory.public), mallory)
     refused(node, dataclasses.replace(committee.owner_request(), manifest=forged), "manifest", Reason.SIGNATURE)
 
 
-def test_an_owner_removed_is_refused_from_then_on(committee: Committee, node: Node) -> None:
+def test_an_owner_removed_is_refused_from_then_on(committee: Committee, node: CustodianNode) -> None:
     request = committee.owner_request()
     node.gate.release(request)
     file = node.config.path("owners") / "alice.json"
@@ -256,7 +256,7 @@ def test_an_owner_removed_is_refused_from_then_on(committee: Committee, node: No
 
 
 @pytest.mark.parametrize("envelope", [b"", b"{}", b"[]", b"\xff", b"{" * 100_000, b'{"payload": 1}'])
-def test_a_manifest_that_is_none_is_malformed(committee: Committee, node: Node, envelope: bytes) -> None:
+def test_a_manifest_that_is_none_is_malformed(committee: Committee, node: CustodianNode, envelope: bytes) -> None:
     request = dataclasses.replace(committee.owner_request(), manifest=envelope)
     assert isinstance(refused(node, request, "manifest", Reason.MALFORMED), MalformedError)
 
@@ -264,12 +264,12 @@ def test_a_manifest_that_is_none_is_malformed(committee: Committee, node: Node, 
 # -- leaf --------------------------------------------------------------------------------------------------------------
 
 
-def test_the_leaf_of_another_job_is_refused(committee: Committee, node: Node) -> None:
+def test_the_leaf_of_another_job_is_refused(committee: Committee, node: CustodianNode) -> None:
     other = committee.owner_request(signed(committee, entrypoint=("python", "other.py")))
     mine = committee.owner_request()
     error = refused(node, dataclasses.replace(mine, leaf=other.leaf), "leaf", Reason.WRONG_JOB)
-    assert error.expected == Leaf.parse(mine.leaf).job_id
-    assert error.actual == Leaf.parse(other.leaf).job_id
+    assert error.expected == ReleaseEntry.parse(mine.leaf).job_id
+    assert error.actual == ReleaseEntry.parse(other.leaf).job_id
 
 
 @pytest.mark.parametrize(
@@ -283,22 +283,22 @@ def test_the_leaf_of_another_job_is_refused(committee: Committee, node: Node) ->
     ],
 )
 def test_a_leaf_that_names_something_else_is_refused(
-    committee: Committee, node: Node, change: dict[str, Any], reason: Reason
+    committee: Committee, node: CustodianNode, change: dict[str, Any], reason: Reason
 ) -> None:
     refused(node, committee.owner_request(**change), "leaf", reason)
 
 
 @pytest.mark.parametrize("skew", [LEAF_SKEW + 1, -LEAF_SKEW - 1, 10**9])
-def test_a_leaf_of_another_time_is_refused(committee: Committee, node: Node, skew: int) -> None:
+def test_a_leaf_of_another_time_is_refused(committee: Committee, node: CustodianNode, skew: int) -> None:
     refused(node, committee.owner_request(time=int(committee.clock()) + skew), "leaf", Reason.STALE)
 
 
 @pytest.mark.parametrize("skew", [LEAF_SKEW, -LEAF_SKEW])
-def test_a_leaf_within_the_skew_passes(committee: Committee, node: Node, skew: int) -> None:
+def test_a_leaf_within_the_skew_passes(committee: Committee, node: CustodianNode, skew: int) -> None:
     node.gate.release(committee.owner_request(time=int(committee.clock()) + skew))
 
 
-def test_a_leaf_in_other_bytes_is_refused(committee: Committee, node: Node) -> None:
+def test_a_leaf_in_other_bytes_is_refused(committee: Committee, node: CustodianNode) -> None:
     request = committee.owner_request()
     refused(node, dataclasses.replace(request, leaf=request.leaf.replace(b",", b", ")), "leaf", Reason.LEAF)
     refused(node, dataclasses.replace(request, leaf=request.leaf[:-1]), "leaf", Reason.MALFORMED)
@@ -307,7 +307,7 @@ def test_a_leaf_in_other_bytes_is_refused(committee: Committee, node: Node) -> N
 # -- time window and key -----------------------------------------------------------------------------------------------
 
 
-def test_a_manifest_whose_window_has_not_begun_is_refused(committee: Committee, node: Node) -> None:
+def test_a_manifest_whose_window_has_not_begun_is_refused(committee: Committee, node: CustodianNode) -> None:
     now = int(committee.clock())
     envelope = signed(committee, not_before=now + 1, not_after=now + 100, issued_at=now + 1)
     error = refused(node, committee.owner_request(envelope), "window", Reason.NOT_YET_VALID)
@@ -329,29 +329,29 @@ def test_a_later_start_gives_the_owner_no_unlimited_window(committee, node, issu
     refused(node, committee.owner_request(envelope), "window", Reason.NOT_YET_VALID)
 
 
-def test_a_manifest_whose_window_is_past_is_refused(committee: Committee, node: Node) -> None:
+def test_a_manifest_whose_window_is_past_is_refused(committee: Committee, node: CustodianNode) -> None:
     now = int(committee.clock())
     envelope = signed(committee, not_before=now - 100, not_after=now, issued_at=now - 100)
     refused(node, committee.owner_request(envelope), "window", Reason.EXPIRED)
 
 
-def test_a_verified_manifest_expires_all_the_same(committee: Committee, node: Node, clock: Clock) -> None:
+def test_a_verified_manifest_expires_all_the_same(committee: Committee, node: CustodianNode, clock: Clock) -> None:
     envelope = signed(committee)
     node.gate.release(committee.owner_request(envelope))
     clock.now += 3600
     refused(node, committee.owner_request(envelope), "window", Reason.EXPIRED)
 
 
-def test_another_epoch_is_refused(committee: Committee, node: Node) -> None:
+def test_another_epoch_is_refused(committee: Committee, node: CustodianNode) -> None:
     error = refused(node, committee.owner_request(signed(committee, epoch=2)), "key", Reason.EPOCH)
     assert (error.expected, error.actual) == ("1", "2")
 
 
-def test_an_unknown_key_is_refused(committee: Committee, node: Node) -> None:
+def test_an_unknown_key_is_refused(committee: Committee, node: CustodianNode) -> None:
     refused(node, committee.owner_request(signed(committee, key_id="key-9")), "key", Reason.UNKNOWN_KEY)
 
 
-def test_a_key_whose_ceremony_is_under_way_is_refused(committee: Committee, node: Node) -> None:
+def test_a_key_whose_ceremony_is_under_way_is_refused(committee: Committee, node: CustodianNode) -> None:
     plan = committee.plan("unfinished")
     node.ceremonies.propose(committee.sign_plan(plan))
     request = committee.owner_request(signed(committee, key_id="unfinished"))
@@ -362,13 +362,13 @@ def test_a_key_whose_ceremony_is_under_way_is_refused(committee: Committee, node
 # -- recipient ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_leaf_for_another_recipient_key_is_refused(committee: Committee, node: Node) -> None:
+def test_a_leaf_for_another_recipient_key_is_refused(committee: Committee, node: CustodianNode) -> None:
     """A coordinator cannot have the share sealed to a key of its own: it is sealed to the one that was proven (G1)."""
     other = hashlib.sha256(RecipientKey.generate().public).hexdigest()
     refused(node, committee.owner_request(recipient_sha256=other), "recipient", Reason.RECIPIENT)
 
 
-def test_a_recipient_key_of_another_suite_is_refused(committee: Committee, node: Node) -> None:
+def test_a_recipient_key_of_another_suite_is_refused(committee: Committee, node: CustodianNode) -> None:
     envelope = signed(committee, owner_hpke=RecipientKey.generate(Suite.MLKEM1024_P384).public)
     refused(node, committee.owner_request(envelope), "recipient", Reason.RECIPIENT)
 
@@ -376,7 +376,9 @@ def test_a_recipient_key_of_another_suite_is_refused(committee: Committee, node:
 # -- ledger ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_checkpoint_is_taken_even_where_the_release_it_came_with_is_refused(committee: Committee, node: Node) -> None:
+def test_a_checkpoint_is_taken_even_where_the_release_it_came_with_is_refused(
+    committee: Committee, node: CustodianNode
+) -> None:
     """Later requests on the same stream depend on that checkpoint."""
     envelope = signed(committee)
     good = ReleaseRequest(envelope, b"", committee.leaf(envelope, b"").to_bytes())
@@ -390,7 +392,7 @@ def test_a_checkpoint_is_taken_even_where_the_release_it_came_with_is_refused(co
 
 
 def test_a_worker_needs_its_leaf_in_the_ledger_as_well(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     request = committee.worker_request(committee.evidence(*worker))
     refused(node, dataclasses.replace(request, inclusion=NOWHERE), "ledger", Reason.LEDGER_PROOF)
@@ -455,7 +457,7 @@ def test_g2_every_custodian_refuses_by_itself_whatever_the_others_answered(
 
 @pytest.mark.parametrize("check", ["manifest", "leaf", "window", "key", "recipient"])
 def test_g8_a_refusal_says_what_was_expected_and_changes_nothing(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity], check: str
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity], check: str
 ) -> None:
     """G8: fails closed, says which check failed, what it expected and what came, and leaves the state as it was."""
     request = _attacks(committee, worker)[check]()
@@ -469,7 +471,7 @@ def test_g8_a_refusal_says_what_was_expected_and_changes_nothing(
     node.gate.release(committee.owner_request())  # and a good request right after is served
 
 
-def test_g8_a_release_that_cannot_be_recorded_is_not_answered(committee: Committee, node: Node) -> None:
+def test_g8_a_release_that_cannot_be_recorded_is_not_answered(committee: Committee, node: CustodianNode) -> None:
     """With a full disk, the custodian gives out no share that it could not record."""
     request = committee.owner_request()
     (pages,) = node.keystore._db.execute("PRAGMA page_count").fetchone()
@@ -484,7 +486,7 @@ def test_g8_a_release_that_cannot_be_recorded_is_not_answered(committee: Committ
     node.gate.release(request)
 
 
-def _release_until_refused(committee: Committee, node: Node, times: Iterator[int]) -> None:
+def _release_until_refused(committee: Committee, node: CustodianNode, times: Iterator[int]) -> None:
     envelope = signed(committee)
     for skew in times:
         node.gate.release(committee.owner_request(envelope, time=int(committee.clock()) + skew))

@@ -14,8 +14,8 @@ import pytest
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.release.protocol import Leaf
-from keyquorum_custodian.node import Node
+from keyquorum_core.release.protocol import ReleaseEntry
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee
@@ -47,7 +47,7 @@ def clock(built: tuple[Committee, Clock]) -> Clock:
 
 
 @pytest.fixture
-def node(committee: Committee) -> Node:
+def node(committee: Committee) -> CustodianNode:
     return committee.nodes["ch-1"]
 
 
@@ -57,7 +57,7 @@ def worker() -> tuple[RecipientKey, Identity]:
 
 
 def test_stale_evidence_is_refused(
-    committee: Committee, node: Node, clock: Clock, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, clock: Clock, worker: tuple[RecipientKey, Identity]
 ) -> None:
     evidence = committee.evidence(*worker)
     clock.now += 60
@@ -65,7 +65,7 @@ def test_stale_evidence_is_refused(
 
 
 def test_evidence_of_the_window_before_is_still_fresh(
-    committee: Committee, node: Node, clock: Clock, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, clock: Clock, worker: tuple[RecipientKey, Identity]
 ) -> None:
     evidence = committee.evidence(*worker)
     clock.now += 30
@@ -73,7 +73,7 @@ def test_evidence_of_the_window_before_is_still_fresh(
 
 
 def test_evidence_appraised_once_is_good_until_it_is_too_old(
-    committee: Committee, node: Node, clock: Clock, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, clock: Clock, worker: tuple[RecipientKey, Identity]
 ) -> None:
     evidence = committee.evidence(*worker)
     node.gate.release(committee.worker_request(evidence))
@@ -97,7 +97,7 @@ def test_an_appraisal_survives_a_restart_and_nothing_else_does(
 
 
 def test_appraisals_that_cannot_be_saved_do_not_pile_up(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity], monkeypatch: pytest.MonkeyPatch
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("keyquorum_custodian.release.appraisals._CAPACITY", 2)
     made = [committee.evidence(worker[0], Identity.generate()) for _ in range(4)]
@@ -108,7 +108,7 @@ def test_appraisals_that_cannot_be_saved_do_not_pile_up(
 
 
 def test_evidence_replayed_with_another_key_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     document = json.loads(committee.evidence(*worker))
     document["hpke_key"] = base64.b64encode(RecipientKey.generate().public).decode()
@@ -116,20 +116,22 @@ def test_evidence_replayed_with_another_key_is_refused(
     evidence_refused(committee, node, replayed, Reason.BINDING)
 
 
-def test_debug_evidence_is_refused(committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]) -> None:
+def test_debug_evidence_is_refused(
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
+) -> None:
     evidence = committee.evidence(*worker, policy=0x30000 | 1 << 19)
     evidence_refused(committee, node, evidence, Reason.DEBUG_ENABLED)
 
 
 def test_an_unlisted_measurement_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     error = evidence_refused(committee, node, committee.evidence(*worker, measurement=b"\x42" * 48), Reason.MEASUREMENT)
     assert error.actual == "42" * 48
 
 
 def test_evidence_for_another_challenge_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     """The list of nonces is swapped for a current one after the hardware signed: the binding no longer fits."""
     old, current = (json.loads(committee.evidence(*worker, nodes=nodes)) for nodes in (["ch-1"], ["ch-1", "is-1"]))
@@ -139,30 +141,32 @@ def test_evidence_for_another_challenge_is_refused(
 
 
 def test_evidence_without_this_custodian_s_nonce_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     evidence_refused(committee, node, committee.evidence(*worker, nodes=["is-1", "no-1"]), Reason.STALE)
 
 
-def test_truncated_evidence_is_refused(committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]) -> None:
+def test_truncated_evidence_is_refused(
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
+) -> None:
     whole = committee.evidence(*worker)
     request = committee.worker_request(whole)
     for size in (1, len(whole) // 2, len(whole) - 1):
         cut = whole[:size]
-        leaf = dataclasses.replace(Leaf.parse(request.leaf), evidence_sha256=hashlib.sha256(cut).hexdigest())
+        leaf = dataclasses.replace(ReleaseEntry.parse(request.leaf), evidence_sha256=hashlib.sha256(cut).hexdigest())
         broken = committee.logged(ReleaseRequest(request.manifest, cut, leaf.to_bytes()))
         assert isinstance(refused(node, broken, "recipient", Reason.MALFORMED), MalformedError)
 
 
 def test_evidence_of_a_chip_outside_the_inventory_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     stranger = development_vendor().chip(now=CREATED_AT)
     evidence_refused(committee, node, committee.evidence(*worker, chip=stranger), Reason.PROVENANCE)
 
 
 def test_a_region_that_the_manifest_does_not_allow_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     """The region comes from the inventory, by the chip that signed; and an appraisal already made does not help."""
     evidence = committee.evidence(*worker)
@@ -172,7 +176,7 @@ def test_a_region_that_the_manifest_does_not_allow_is_refused(
 
 
 def test_evidence_of_a_type_that_the_manifest_requires_must_be_there(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     evidence = committee.evidence(*worker)
     node.gate.release(committee.worker_request(evidence))
@@ -197,7 +201,7 @@ def test_a_custodian_that_does_not_name_the_development_root_refuses_its_evidenc
 
 
 def test_an_owner_s_leaf_with_a_worker_s_evidence_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     owner = committee.owner_request()
     request = dataclasses.replace(owner, evidence=committee.evidence(*worker))
@@ -205,7 +209,7 @@ def test_an_owner_s_leaf_with_a_worker_s_evidence_is_refused(
 
 
 def test_a_leaf_that_is_wrong_about_development_hardware_is_refused(
-    committee: Committee, node: Node, worker: tuple[RecipientKey, Identity]
+    committee: Committee, node: CustodianNode, worker: tuple[RecipientKey, Identity]
 ) -> None:
     """Every leaf of development hardware is marked, and no other."""
     unmarked = committee.worker_request(committee.evidence(*worker), development=False)

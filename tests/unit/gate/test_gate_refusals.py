@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.data.key_requests import make_request
-from keyquorum_coordinator.jobs.stored.leaves import submission_leaf
+from keyquorum_coordinator.jobs.stored.leaves import submission_entry
 from keyquorum_core.attestation.inventory import Inspection
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
@@ -22,8 +22,8 @@ from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.decide.documents import Accepted
 from keyquorum_custodian.decide.release import workers
 from keyquorum_custodian.decide.release.job_starts import START_GRACE
-from keyquorum_custodian.decide.release.request import FirstLeaf
-from keyquorum_custodian.keystore.restore_state import Mark
+from keyquorum_custodian.decide.release.request import FirstEntry
+from keyquorum_custodian.keystore.restore_state import RestoreRecord
 from keyquorum_custodian.trust.owners import add_owner
 from tests.support.bed.clock import START, Clock
 from tests.support.bed.committee import found_committee
@@ -36,7 +36,7 @@ from tests.support.scenes.transitions import continue_log, vouch
 from tests.support.vendor import development_vendor
 from tests.support.vendors.vendor_services import appoint
 
-RESTORED = Mark("backup", "statement", "request", restored_at=1)
+RESTORED = RestoreRecord("backup", "statement", "request", restored_at=1)
 
 
 @pytest.fixture(scope="module")
@@ -138,11 +138,11 @@ def test_a_retired_epoch_serves_a_job_only_with_proof_that_it_began_in_time(comm
     envelope, deadline = sign_manifest(job, committee.owner.identity), START + START_GRACE
 
     def entered(**changes):
-        leaf = replace(submission_leaf(job, payload(job), START), **changes).to_bytes()
+        leaf = replace(submission_entry(job, payload(job), START), **changes).to_bytes()
         return leaf, ledger.append(leaf).index
 
     def request(leaf, index):
-        return replace(committee.owner_request(envelope), first=FirstLeaf(leaf, ledger.inclusion(index)))
+        return replace(committee.owner_request(envelope), first=FirstEntry(leaf, ledger.inclusion(index)))
 
     honest = entered()
     lies = [

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -74,7 +74,7 @@ def test_the_owner_for_drills_inherits_no_name(scene):
     content = scene.announce(heir=scene.admit("drill", canary=True))
     scene.passes(PERIOD)
     assert scene.offers() == []
-    refused(Reason.CANARY, scene.node.vouching.require_credible, Transfer.read(peek_bulletin(content)))
+    refused(Reason.CANARY, scene.node.vouching.require_credible, OwnerTransfer.read(peek_bulletin(content)))
 
 
 # -- a status promises nothing that the gate refuses -------------------------------------------------------------------

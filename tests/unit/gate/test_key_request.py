@@ -29,7 +29,7 @@ from keyquorum_core.release.key_request import (
     peek_request,
     sign_key_request,
 )
-from keyquorum_core.release.protocol import Leaf, open_share
+from keyquorum_core.release.protocol import ReleaseEntry, open_share
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import Committee
@@ -163,7 +163,7 @@ def ask(committee: Committee, envelope: bytes, evidence: bytes = b"", **leaf: An
         "recipient": "worker" if evidence else "owner",
         "development": bool(evidence),
     }
-    return committee.logged(ReleaseRequest(envelope, evidence, Leaf(**{**members, **leaf}).to_bytes()))
+    return committee.logged(ReleaseRequest(envelope, evidence, ReleaseEntry(**{**members, **leaf}).to_bytes()))
 
 
 def derive(committee: Committee, request: KeyRequest) -> bytes:
@@ -172,7 +172,7 @@ def derive(committee: Committee, request: KeyRequest) -> bytes:
     combiner = Combiner(committee.quorum, request.context())
     for name, node in committee.nodes.items():
         answer = node.gate.release(asked)
-        shares = open_share(answer, committee.owner.recipient, Leaf.parse(asked.leaf).hash(), committee.quorum)
+        shares = open_share(answer, committee.owner.recipient, ReleaseEntry.parse(asked.leaf).hash(), committee.quorum)
         combiner.add(name, shares.contributions)
     return combiner.conclude(require_confirmed=True).key.root
 

@@ -17,8 +17,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.job import manifest
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.release.presentation import sign_presentation
-from keyquorum_core.release.protocol import Leaf, LeaseTerms, open_share
-from keyquorum_custodian.node import Node
+from keyquorum_core.release.protocol import LeaseTerms, ReleaseEntry, open_share
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.outlook import ends as outlook
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.release.quarantine import Quarantine, worker_subject
@@ -75,7 +75,7 @@ class Holder:
         return self.committee.worker_request(document, self.envelope, self.identity)
 
     def refused(
-        self, node: Node, reason: Reason, request: ReleaseRequest | None = None, **evidence: Any
+        self, node: CustodianNode, reason: Reason, request: ReleaseRequest | None = None, **evidence: Any
     ) -> KeyquorumError:
         with pytest.raises(KeyquorumError) as caught:
             node.gate.release(request or self.request(**evidence))
@@ -89,14 +89,16 @@ def holder(committee: Committee) -> Holder:
 
 
 @pytest.fixture
-def node(committee: Committee) -> Node:
+def node(committee: Committee) -> CustodianNode:
     return committee.nodes["ch-1"]
 
 
 @pytest.mark.quick
-def test_g5_a_share_carries_the_lease_of_the_key_s_policy(committee: Committee, holder: Holder, node: Node) -> None:
+def test_g5_a_share_carries_the_lease_of_the_key_s_policy(
+    committee: Committee, holder: Holder, node: CustodianNode
+) -> None:
     request = holder.request()
-    leaf = Leaf.parse(request.leaf)
+    leaf = ReleaseEntry.parse(request.leaf)
     share = open_share(node.gate.release(request), holder.recipient, leaf.hash(), committee.quorum)
     assert share.lease == LeaseTerms(LEASE, REATTEST)
     (lease,) = node.leases.all(START)
@@ -105,7 +107,7 @@ def test_g5_a_share_carries_the_lease_of_the_key_s_policy(committee: Committee, 
 
 
 def test_a_renewal_on_new_evidence_for_the_same_keys_makes_the_lease_longer(
-    holder: Holder, node: Node, clock: Clock
+    holder: Holder, node: CustodianNode, clock: Clock
 ) -> None:
     for _ in range(4):
         node.gate.release(holder.request())
@@ -116,7 +118,7 @@ def test_a_renewal_on_new_evidence_for_the_same_keys_makes_the_lease_longer(
 
 
 def test_leases_survive_a_restart_and_what_must_be_continued_with_them(
-    committee: Committee, holder: Holder, node: Node
+    committee: Committee, holder: Holder, node: CustodianNode
 ) -> None:
     node.gate.release(holder.request())
     committee.nodes.pop("ch-1").close()
@@ -125,7 +127,7 @@ def test_leases_survive_a_restart_and_what_must_be_continued_with_them(
 
 
 def test_old_evidence_does_not_extend_the_recorded_lease(
-    committee: Committee, holder: Holder, node: Node, clock: Clock
+    committee: Committee, holder: Holder, node: CustodianNode, clock: Clock
 ) -> None:
     first = holder.request()
     node.gate.release(first)
@@ -135,7 +137,9 @@ def test_old_evidence_does_not_extend_the_recorded_lease(
     assert lease.until == START + 60 + LEASE
 
 
-def test_replayed_evidence_renews_nothing(committee: Committee, holder: Holder, node: Node, clock: Clock) -> None:
+def test_replayed_evidence_renews_nothing(
+    committee: Committee, holder: Holder, node: CustodianNode, clock: Clock
+) -> None:
     first = holder.request()
     node.gate.release(first)
     clock.now += 60
@@ -150,7 +154,7 @@ def test_replayed_evidence_renews_nothing(committee: Committee, holder: Holder, 
 
 @pytest.mark.quick
 def test_evidence_older_than_what_the_lease_was_renewed_on_renews_nothing(
-    committee: Committee, holder: Holder, node: Node, clock: Clock
+    committee: Committee, holder: Holder, node: CustodianNode, clock: Clock
 ) -> None:
     """The coordinator keeps evidence back, and shows it after the evidence that came later."""
     node.gate.release(holder.request())
@@ -186,7 +190,7 @@ def test_a_failed_renewal_quarantines_the_worker_at_every_custodian(
         assert error.details["quarantine"] == "1"
         (entry,) = node.quarantine.entries()
         assert entry.reason == reason
-        assert worker_subject(Leaf.parse(first.leaf).recipient_sha256) in entry.subjects
+        assert worker_subject(ReleaseEntry.parse(first.leaf).recipient_sha256) in entry.subjects
         assert f"sev-snp:{CHIPS[0].chip_id.hex()}" in entry.subjects
         assert node.quarantine.evidence(entry.number) == bad.evidence
         assert any("QUARANTINED" in warning for warning in node.warnings())
@@ -200,7 +204,9 @@ def test_a_failed_renewal_quarantines_the_worker_at_every_custodian(
 
 
 @pytest.mark.parametrize("at", [0x90, 0x2A0])
-def test_evidence_that_no_hardware_signed_blames_nobody(holder: Holder, node: Node, clock: Clock, at: int) -> None:
+def test_evidence_that_no_hardware_signed_blames_nobody(
+    holder: Holder, node: CustodianNode, clock: Clock, at: int
+) -> None:
     """Somebody in between changes the measurement, or the signature, to have the worker shut out."""
     node.gate.release(holder.request())
     clock.now += 100
@@ -213,7 +219,9 @@ def test_evidence_that_no_hardware_signed_blames_nobody(holder: Holder, node: No
     node.gate.release(holder.request())
 
 
-def test_a_worker_whose_own_evidence_comes_late_is_not_quarantined(holder: Holder, node: Node, clock: Clock) -> None:
+def test_a_worker_whose_own_evidence_comes_late_is_not_quarantined(
+    holder: Holder, node: CustodianNode, clock: Clock
+) -> None:
     """The coordinator delays evidence that the worker has signed for, to have the worker shut out."""
     node.gate.release(holder.request())
     clock.now += 30
@@ -227,13 +235,13 @@ def test_a_worker_whose_own_evidence_comes_late_is_not_quarantined(holder: Holde
 @pytest.mark.quick
 @pytest.mark.parametrize("signer", ["nobody", "the other machine", "the worker, for other evidence", "for another job"])
 def test_g5_genuine_evidence_in_a_worker_s_name_that_it_did_not_hand_in_blames_nobody(
-    holder: Holder, node: Node, clock: Clock, signer: str
+    holder: Holder, node: CustodianNode, clock: Clock, signer: str
 ) -> None:
     """The coordinator has hardware of its own bind its evidence to the worker's keys, which are public."""
     node.gate.release(holder.request())
     clock.now += 100
     framed = holder.request(policy=0x30000 | 1 << 19, chip=CHIPS[1])
-    leaf = Leaf.parse(framed.leaf)
+    leaf = ReleaseEntry.parse(framed.leaf)
     presentation = {
         "nobody": b"",
         "the other machine": sign_presentation(Identity.generate(), leaf.job_id, leaf.evidence_sha256),
@@ -249,7 +257,7 @@ def test_g5_genuine_evidence_in_a_worker_s_name_that_it_did_not_hand_in_blames_n
     assert holder.refused(node, Reason.DEBUG_ENABLED, framed).details["quarantine"] == "1"
 
 
-def test_a_worker_without_a_lease_is_refused_and_not_quarantined(holder: Holder, node: Node) -> None:
+def test_a_worker_without_a_lease_is_refused_and_not_quarantined(holder: Holder, node: CustodianNode) -> None:
     holder.refused(node, Reason.MEASUREMENT, measurement=b"\x66" * 48)
     assert node.quarantine.entries() == ()
     node.gate.release(holder.request())
@@ -257,7 +265,7 @@ def test_a_worker_without_a_lease_is_refused_and_not_quarantined(holder: Holder,
 
 @pytest.mark.quick
 def test_quarantine_survives_a_restart_and_ends_with_an_operator_s_reason(
-    committee: Committee, holder: Holder, node: Node, clock: Clock
+    committee: Committee, holder: Holder, node: CustodianNode, clock: Clock
 ) -> None:
     node.gate.release(holder.request())
     clock.now += 100
@@ -280,7 +288,7 @@ def test_quarantine_survives_a_restart_and_ends_with_an_operator_s_reason(
 
 @pytest.mark.quick
 def test_the_quarantine_holds_in_memory_when_the_disk_is_full(
-    holder: Holder, node: Node, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    holder: Holder, node: CustodianNode, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.gate.release(holder.request())
     clock.now += 100
@@ -296,7 +304,7 @@ def test_the_quarantine_holds_in_memory_when_the_disk_is_full(
     assert node.quarantine.entries() == ()
 
 
-def test_revoking_a_job_s_leases_leaves_others(committee: Committee, holder: Holder, node: Node) -> None:
+def test_revoking_a_job_s_leases_leaves_others(committee: Committee, holder: Holder, node: CustodianNode) -> None:
     other = Holder(committee)
     for each in (holder, other):
         node.gate.release(each.request())
@@ -309,7 +317,7 @@ def test_revoking_a_job_s_leases_leaves_others(committee: Committee, holder: Hol
 
 
 def test_leases_are_counted_without_reading_them_again(
-    committee: Committee, holder: Holder, node: Node, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    committee: Committee, holder: Holder, node: CustodianNode, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert node.leases.count(START) == 0
     other = Holder(committee)
@@ -325,7 +333,7 @@ def test_leases_are_counted_without_reading_them_again(
 
 
 @pytest.mark.quick
-def test_evidence_that_is_not_kept_cannot_be_read(node: Node) -> None:
+def test_evidence_that_is_not_kept_cannot_be_read(node: CustodianNode) -> None:
     quarantine = Quarantine(node.keystore)
     entry = quarantine.put(reason=Reason.REVOKED, message="by the operators", now=START, workers=["11" * 32])
     assert entry.evidence_sha256 == ""

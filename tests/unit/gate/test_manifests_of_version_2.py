@@ -16,7 +16,7 @@ from keyquorum_core.job import manifest as m
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.release import protocol
 from keyquorum_core.release.key_request import job_request, open_job_request, peek_request
-from keyquorum_core.release.protocol import Leaf, Receipt, open_share
+from keyquorum_core.release.protocol import Receipt, ReleaseEntry, open_share
 from tests.support import ceremonies
 from tests.support.bed.clock import START
 from tests.support.samples import signed_vectors
@@ -60,7 +60,7 @@ def test_the_key_file_opens_no_recorded_share(committee):
     node, one_time = committee.nodes["ch-1"], RecipientKey.generate()
     envelope = signed(committee, options=JobOptions(version=2))
     request = asked_by_owner(committee, envelope, one_time)
-    answer, leaf_hash = node.gate.release(request), Leaf.parse(request.leaf).hash()
+    answer, leaf_hash = node.gate.release(request), ReleaseEntry.parse(request.leaf).hash()
     assert open_share(answer, one_time, leaf_hash, committee.quorum).contributions
     ceremonies.refused(Reason.UNSEAL, open_share, answer, committee.owner.recipient, leaf_hash, committee.quorum)
 
@@ -78,7 +78,7 @@ def test_answers_that_are_ready_together_share_one_signature(committee):
     node = committee.nodes["ch-1"]
     workers = [committee.worker_request(committee.evidence(RecipientKey.generate(), Identity.generate())) for _ in "ab"]
     requests = [committee.owner_request(), *workers]
-    leaves = [Leaf.parse(each.leaf) for each in requests]
+    leaves = [ReleaseEntry.parse(each.leaf) for each in requests]
     size = committee.ledger.size
     proven = [
         replace(each, inclusion=committee.ledger.inclusion(size - 1 - back))
@@ -114,10 +114,10 @@ def forged(node, answer, subject, leaf_hash):
 def test_ed25519_keys_forge_no_new_receipts(committee, version, release, is_certified, withstands):
     envelope = signed(committee, options=JobOptions(version=version))
     job = peek_request(envelope).binding()
-    opening = m.Opening(job.job_id, "00" * 16, "00" * 32, 1, confirmed=True).sign(committee.owner.identity)
+    opening = m.KeyCommitment(job.job_id, "00" * 16, "00" * 32, 1, confirmed=True).sign(committee.owner.identity)
     request = committee.worker_request(committee.evidence(RecipientKey.generate(), Identity.generate()), envelope)
     answers = [(node, node.gate.release(request)) for node in committee.nodes.values()]
-    leaf_hash, proof = Leaf.parse(request.leaf).hash(), committee.ledger.shown(request.leaf, cosigned=True)
+    leaf_hash, proof = ReleaseEntry.parse(request.leaf).hash(), committee.ledger.shown(request.leaf, cosigned=True)
     made_for = MadeFor(committee.quorum, replace(committee.roster, oldest_release=release), is_certified)
 
     def verify(receipt_of):

@@ -22,11 +22,11 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.protocol import (
     NO_LEASE,
-    Answer,
-    Leaf,
+    CustodianAnswer,
     LeaseTerms,
-    Share,
-    Window,
+    ReleaseEntry,
+    ReleaseShare,
+    WindowStatement,
     answer_message,
     challenge,
     decode_share,
@@ -45,7 +45,7 @@ from tests.support.samples import signed_vectors
 
 NOW = 1_800_000_000
 JOB = "abcdefghijklmnopqrstuvwxyz"
-LEAF = Leaf(JOB, "11" * 32, "22" * 32, "33" * 32, "chem-2027", 1, NOW, "worker")
+LEAF = ReleaseEntry(JOB, "11" * 32, "22" * 32, "33" * 32, "chem-2027", 1, NOW, "worker")
 CUSTODIAN = Identity.from_seeds(b"\x01" * 32, b"\x02" * 32)
 ANSWER_KEY = Ed25519PrivateKey.from_private_bytes(b"\x03" * 32)
 WINDOW = make_window("demo", "ch-1", window_of(NOW), b"\x04" * 32, ANSWER_KEY.public_key().public_bytes_raw())
@@ -54,22 +54,22 @@ LEASE = LeaseTerms(3600, 1800)
 QUORUM = Quorum({"at_least": 2}, (Custodian("ch-1", "CH"), Custodian("de-1", "DE"), Custodian("us-1", "US")))
 
 
-def answer(sealed: bytes = b"sealed") -> Answer:
+def answer(sealed: bytes = b"sealed") -> CustodianAnswer:
     return sign_answer(ANSWER_KEY, SUBJECT, LEAF.hash(), "ch-1", "chem-2027", 1, WINDOW.window, sealed)
 
 
-def with_(received: Answer, changes: dict[str, Any]) -> Answer:
+def with_(received: CustodianAnswer, changes: dict[str, Any]) -> CustodianAnswer:
     return dataclasses.replace(received, **changes)
 
 
-def verify(received: Answer, leaf_hash: bytes = LEAF.hash(), subject: bytes = SUBJECT, epoch: int = 1) -> None:
+def verify(received: CustodianAnswer, leaf_hash: bytes = LEAF.hash(), subject: bytes = SUBJECT, epoch: int = 1) -> None:
     verify_answer(received, WINDOW, subject, leaf_hash, key_id="chem-2027", epoch=epoch)
 
 
 def replay(vector: signed_vectors.Vector) -> object:
     match vector["operation"]:
         case "leaf":
-            leaf = Leaf.parse(vector["leaf"])
+            leaf = ReleaseEntry.parse(vector["leaf"])
             assert leaf.to_bytes() == vector["leaf"]
             return leaf.hash().hex()
         case "share_info":
@@ -95,10 +95,12 @@ def replay(vector: signed_vectors.Vector) -> object:
             claim = dict(vector["answer"])
             claim["sealed"] = base64.b64decode(claim["sealed"])
             claim["signature"] = bytes.fromhex(claim["signature"])
-            received = Answer(**claim)
+            received = CustodianAnswer(**claim)
             subject, leaf_hash = bytes.fromhex(vector["subject"]), bytes.fromhex(vector["leaf_hash"])
             expected = {"key_id": vector["key_id"], "epoch": vector["epoch"]}
-            verify_answer(received, Window.parse(base64.b64decode(vector["window"])), subject, leaf_hash, **expected)
+            verify_answer(
+                received, WindowStatement.parse(base64.b64decode(vector["window"])), subject, leaf_hash, **expected
+            )
             fields = (received.custodian, received.key_id, received.epoch, received.window, received.sealed)
             return base64.b64encode(answer_message(subject, leaf_hash, *fields)).decode()
     raise AssertionError(vector["operation"])
@@ -124,7 +126,7 @@ def test_layout_of_the_leaf_is_pinned() -> None:
     )
     assert rfc8785.dumps(json.loads(data)) == data
     assert LEAF.hash() == hashlib.sha256(b"\x00" + data).digest()
-    assert Leaf.parse(data) == LEAF
+    assert ReleaseEntry.parse(data) == LEAF
 
 
 def test_layout_of_the_window_is_pinned() -> None:
@@ -136,7 +138,7 @@ def test_layout_of_the_window_is_pinned() -> None:
         b'"custodian":"ch-1","nonce":"' + nonce.hex().encode() + b'","not_after":1800000060,'
         b'"not_before":1800000000,"window":60000000}'
     )
-    assert Window.parse(WINDOW.payload()) == WINDOW
+    assert WindowStatement.parse(WINDOW.payload()) == WINDOW
     assert WINDOW.nonce_bytes == nonce
 
 
@@ -201,7 +203,7 @@ def test_every_bit_of_a_leaf_counts() -> None:
         twin = bytearray(data)
         twin[bit // 8] ^= 1 << bit % 8
         with contextlib.suppress(MalformedError):
-            parsed = Leaf.parse(bytes(twin))
+            parsed = ReleaseEntry.parse(bytes(twin))
             assert parsed.to_bytes() == bytes(twin)
             assert parsed.hash() != LEAF.hash()
 
@@ -238,7 +240,7 @@ def test_a_share_opens_for_its_recipient_leaf_and_custodian_only() -> None:
     share = {index: bytes([index]) * 32 for index in QUORUM.indices_of("ch-1")}
     info = share_info(LEAF.hash(), "ch-1", recipient.public)
     good = answer(seal(recipient.public, encode_share(share, LEASE), info))
-    assert open_share(good, recipient, LEAF.hash(), QUORUM) == Share(share, LEASE)
+    assert open_share(good, recipient, LEAF.hash(), QUORUM) == ReleaseShare(share, LEASE)
     posing = dataclasses.replace(good, custodian="de-1")
     trials = (good, other, LEAF.hash()), (good, recipient, bytes(32)), (posing, recipient, LEAF.hash())
     for received, key, leaf_hash in trials:
@@ -291,10 +293,12 @@ def test_a_window_that_makes_no_sense_cannot_be_made(change: dict[str, Any]) -> 
 
 @pytest.mark.slow
 @given(
-    st.dictionaries(st.sampled_from([f.name for f in dataclasses.fields(Leaf)]), st.none() | st.integers() | st.text())
+    st.dictionaries(
+        st.sampled_from([f.name for f in dataclasses.fields(ReleaseEntry)]), st.none() | st.integers() | st.text()
+    )
 )
 @settings(max_examples=150, deadline=None)
 def test_leaf_shaped_json_raises_only_our_errors(changes: dict[str, object]) -> None:
     data = json.dumps({**json.loads(LEAF.to_bytes()), **changes}, sort_keys=True, separators=(",", ":")).encode()
     with contextlib.suppress(MalformedError):
-        assert Leaf.parse(data).to_bytes() == data
+        assert ReleaseEntry.parse(data).to_bytes() == data

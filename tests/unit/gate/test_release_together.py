@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.release.protocol import Answer, Leaf
-from keyquorum_custodian.node import Node
+from keyquorum_core.release.protocol import CustodianAnswer, ReleaseEntry
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee
@@ -71,7 +71,7 @@ def committee(scene: Scene) -> Committee:
 
 
 @pytest.fixture
-def node(committee: Committee) -> Node:
+def node(committee: Committee) -> CustodianNode:
     return committee.nodes["ch-1"]
 
 
@@ -98,27 +98,27 @@ class Asking:
         return self._committee.owner_request(self.envelope, job_id="a" * 26)
 
 
-def told(outcomes: list[Answer | Exception]) -> list[str]:
+def told(outcomes: list[CustodianAnswer | Exception]) -> list[str]:
     return [str(each.reason) if isinstance(each, KeyquorumError) else type(each).__name__ for each in outcomes]
 
 
-def commits(node: Node, act: Callable[[], object]) -> int:
+def commits(node: CustodianNode, act: Callable[[], object]) -> int:
     fuse = burning[node.keystore.path] = Fuse()
     act()
     del burning[node.keystore.path]
     return fuse.writes
 
 
-def recorded(node: Node, *requests: ReleaseRequest) -> list[bool]:
-    return [node.keystore.has_release(Leaf.parse(each.leaf).hash()) for each in requests]
+def recorded(node: CustodianNode, *requests: ReleaseRequest) -> list[bool]:
+    return [node.keystore.has_release(ReleaseEntry.parse(each.leaf).hash()) for each in requests]
 
 
 def test_those_that_pass_are_kept_by_one_commit_and_one_that_fails_takes_none_down(
-    committee: Committee, node: Node
+    committee: Committee, node: CustodianNode
 ) -> None:
     asking = Asking(committee)
     requests = [asking.owner(), asking.unknown(), asking.worker(), asking.owner()]
-    outcomes: list[Answer | Exception] = []
+    outcomes: list[CustodianAnswer | Exception] = []
     before = release_count(node.keystore)
     count = commits(node, lambda: outcomes.extend(node.gate.release_together([*requests, requests[0]])))
     assert told(outcomes) == ["Answer", "WRONG_JOB", "Answer", "Answer", "Answer"]
@@ -129,20 +129,20 @@ def test_those_that_pass_are_kept_by_one_commit_and_one_that_fails_takes_none_do
 
 
 def test_a_release_whose_recipient_has_left_is_checked_counted_and_recorded_without_a_share(
-    committee: Committee, node: Node
+    committee: Committee, node: CustodianNode
 ) -> None:
     asking = Asking(committee)
     asked = [asking.unknown(), asking.worker(), *(asking.owner() for _ in range(QUOTA))]
     outcomes = node.gate.release_together([replace(each, unheard=True) for each in asked])
     assert told(outcomes) == ["WRONG_JOB", *["Answer"] * QUOTA, "QUOTA"]
-    assert {(each.sealed, each.signature) for each in outcomes if isinstance(each, Answer)} == {(b"", b"")}
+    assert {(each.sealed, each.signature) for each in outcomes if isinstance(each, CustodianAnswer)} == {(b"", b"")}
     assert recorded(node, *asked) == [False, *[True] * QUOTA, False]
     assert len(node.leases.all(int(committee.clock()))) == 1
 
 
 @pytest.mark.slow
 def test_a_commit_that_fails_fails_those_in_it_and_leaves_nothing_of_them(
-    committee: Committee, node: Node, monkeypatch: pytest.MonkeyPatch
+    committee: Committee, node: CustodianNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asking = Asking(committee)
     requests = [asking.worker(), asking.unknown(), *(asking.owner() for _ in range(QUOTA - 1))]
@@ -161,7 +161,9 @@ def test_a_commit_that_fails_fails_those_in_it_and_leaves_nothing_of_them(
     assert told(node.gate.release_together([asking.owner()])) == ["QUOTA"]
 
 
-def test_what_is_written_for_one_of_them_keeps_the_releases_before_it(committee: Committee, node: Node) -> None:
+def test_what_is_written_for_one_of_them_keeps_the_releases_before_it(
+    committee: Committee, node: CustodianNode
+) -> None:
     """The second request shows a different machine than the first.
 
     The worker is quarantined, and the first request's lease is revoked although it was not committed yet.
@@ -175,7 +177,7 @@ def test_what_is_written_for_one_of_them_keeps_the_releases_before_it(committee:
 
 
 def test_a_commit_that_fails_on_the_way_fails_those_before_it_alone(
-    committee: Committee, node: Node, monkeypatch: pytest.MonkeyPatch
+    committee: Committee, node: CustodianNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asking, other = Asking(committee), Asking(committee)
     requests = [asking.worker(), asking.worker(chip=1), other.owner()]
@@ -197,7 +199,7 @@ def test_a_commit_that_fails_on_the_way_fails_those_before_it_alone(
 @pytest.mark.slow
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_killed_at_the_commit_it_remembers_all_or_nothing_and_then_answers(
-    committee: Committee, node: Node, when: str
+    committee: Committee, node: CustodianNode, when: str
 ) -> None:
     asking = Asking(committee)
     requests = [asking.owner(), asking.worker(), asking.owner()]
@@ -215,7 +217,7 @@ def test_killed_at_the_commit_it_remembers_all_or_nothing_and_then_answers(
 
 
 def test_a_full_disk_at_a_write_loses_the_group_and_the_next_one_is_kept(
-    committee: Committee, node: Node, monkeypatch: pytest.MonkeyPatch
+    committee: Committee, node: CustodianNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asking = Asking(committee)
     requests = [asking.owner(), asking.worker(), asking.owner()]

@@ -3,7 +3,7 @@
 import pytest
 
 from keyquorum.cli import run
-from keyquorum.gateway.config import KeySettings, parse_config, token_digest
+from keyquorum.gateway.config import GatewayKeySettings, parse_config, token_digest
 from keyquorum_core.errors import MalformedError
 
 DIGEST = token_digest(b"t").hex()
@@ -22,7 +22,10 @@ def gateway(line):
 
 def test_by_default_a_quorum_decides_each_call_and_keys_are_separate():
     config = parse_config(GOOD.encode())
-    assert (config.mount, config.keys) == ("transit", {"app": KeySettings("app", "app", "research", "", 0, False)})
+    assert (config.mount, config.keys) == (
+        "transit",
+        {"app": GatewayKeySettings("app", "app", "research", "", 0, False)},
+    )
 
 
 @pytest.mark.parametrize(

@@ -141,7 +141,7 @@ async def test_slow_uploads_share_one_budget_and_do_not_stop_small_requests(scen
 
 async def test_answers_that_nobody_reads_are_limited(scene, monkeypatch):
     async def large(head, body):
-        return http.Response(200, bytes(3 * BUDGET))
+        return http.GatewayResponse(200, bytes(3 * BUDGET))
 
     monkeypatch.setattr(scene.echo, "answer", large)
     reader, _ = await scene.send(head(0))

@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from keyquorum.gateway.calls import Metrics
+from keyquorum.gateway.calls import GatewayMetrics
 from keyquorum.gateway.shares import Shares
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.release.allowance import Allowance
+from keyquorum_core.release.allowance import ReleaseAllowance
 from keyquorum_custodian.decide.release.quota import Quota
 
 CALLERS = ("importer", "reader")
@@ -17,14 +17,14 @@ CALLERS = ("importer", "reader")
 def test_the_wait_is_the_first_second_at_which_a_request_fits():
     chance, waited = random.Random(1), 0  # noqa: S311
     for _ in range(300):
-        allowance, now = Allowance(), 0
+        allowance, now = ReleaseAllowance(), 0
         for _ in range(chance.randrange(12)):
             now += chance.randrange(400)
             allowance.count(now, chance.randrange(1, 30), chance.choice("abcx"))
         request = chance.randrange(1, 80), "a", "abc"
         wait = allowance.wait(100, now, *request)
         if wait is None:
-            assert Allowance().wait(100, now, *request) is None
+            assert ReleaseAllowance().wait(100, now, *request) is None
         elif wait:
             waited += 1
             assert allowance.wait(100, now + wait - 1, *request) == 1
@@ -55,7 +55,7 @@ def take(shares, caller, number, error=None):
 
 
 def test_what_other_gateways_have_used_counts_and_a_refusal_does_not():
-    shares = Shares(lambda: CALLERS, Metrics(), clock=lambda: 0)
+    shares = Shares(lambda: CALLERS, GatewayMetrics(), clock=lambda: 0)
     shares.follow(1000, 0)
     with pytest.raises(UnavailableError):
         take(shares, "importer", 750, UnavailableError(Reason.NO_QUORUM, "away"))
@@ -69,7 +69,7 @@ def test_what_other_gateways_have_used_counts_and_a_refusal_does_not():
 
 
 def test_an_import_leaves_a_reserve_within_what_custodians_give_one_member_of_a_team():
-    shares, quota = Shares(lambda: CALLERS, Metrics(), clock=lambda: 0), Quota(1000)
+    shares, quota = Shares(lambda: CALLERS, GatewayMetrics(), clock=lambda: 0), Quota(1000)
     shares.delegates = 1
     shares.follow(1000, 0)
 
@@ -85,7 +85,7 @@ def test_an_import_leaves_a_reserve_within_what_custodians_give_one_member_of_a_
 
 
 def test_calls_that_time_out_use_no_share_and_only_custodians_refuse_a_reserve():
-    shares = Shares(lambda: CALLERS, Metrics(), clock=lambda: 0)
+    shares = Shares(lambda: CALLERS, GatewayMetrics(), clock=lambda: 0)
     shares.follow(1000, 0)
     with pytest.raises(asyncio.CancelledError):
         take(shares, "importer", 750, asyncio.CancelledError())

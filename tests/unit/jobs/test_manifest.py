@@ -24,7 +24,7 @@ from tests.support.samples import signed_vectors
 
 WORKER = Identity.from_seeds(b"\x03" * 32, b"\x04" * 32)
 PAYLOAD = m.payload(MANIFEST)
-OPENING = m.Opening(m.job_id(PAYLOAD), "0f" * 16, "ab" * 32, 4096, True)
+OPENING = m.KeyCommitment(m.job_id(PAYLOAD), "0f" * 16, "ab" * 32, 4096, True)
 RESULT = m.ResultStatement(
     job_id=m.job_id(PAYLOAD),
     worker=WORKER.public.fingerprint,
@@ -313,11 +313,11 @@ def test_every_bit_of_an_opening_counts() -> None:
         twin = bytearray(data)
         twin[bit // 8] ^= 1 << bit % 8
         with contextlib.suppress(MalformedError):
-            parsed = m.Opening.parse(bytes(twin))
+            parsed = m.KeyCommitment.parse(bytes(twin))
             assert parsed.payload() == bytes(twin) != data
 
 
-PARSERS = (m.parse, m.Opening.parse, m.ResultStatement.parse)
+PARSERS = (m.parse, m.KeyCommitment.parse, m.ResultStatement.parse)
 
 
 JSON = st.recursive(st.none() | st.booleans() | st.integers() | st.text(max_size=5), lambda x: st.lists(x, max_size=3), max_leaves=4)  # noqa: E501  # fmt: skip

@@ -1,6 +1,6 @@
 """An option is a feature of workers only if they act on it."""
 
-from keyquorum_coordinator.jobs.dispatching.matching import Machine, Needs, Wait, why_not
+from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, Wait, WorkerMachine, why_not
 from keyquorum_core.job.options import JobOptions
 from keyquorum_gpu_worker.environment.provider import ALWAYS
 
@@ -9,7 +9,9 @@ FOR_CUSTODIANS = JobOptions(pins={"numpy": "ab" * 32}, worker_images=("guest-7",
 
 
 def lack(options, features):
-    return why_not(Needs(0, 1, 1, frozenset(), (), options.needs, frozenset()), Machine(features=features))
+    return why_not(
+        JobRequirements(0, 1, 1, frozenset(), (), options.needs, frozenset()), WorkerMachine(features=features)
+    )
 
 
 def test_options_for_custodians_need_only_a_worker_that_can_read_them():

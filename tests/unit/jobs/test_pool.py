@@ -4,7 +4,7 @@ from concurrent.futures import CancelledError, Future
 
 import pytest
 
-from keyquorum.calls.pool import Call, Pool
+from keyquorum.calls.pool import CallPool, PendingCall
 from keyquorum.calls.snapshots import PickledCall
 
 
@@ -15,11 +15,11 @@ def left():
 
 @pytest.fixture
 def pool(left):
-    return Pool(left.append)
+    return CallPool(left.append)
 
 
 def added(pool, count, function="f", retries=0, size=0):
-    calls = [Call(Future(), PickledCall(b"", [], size), function, retries) for _ in range(count)]
+    calls = [PendingCall(Future(), PickledCall(b"", [], size), function, retries) for _ in range(count)]
     for call in calls:
         pool.add(call)
     pool.dispatch()

@@ -12,7 +12,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.release.answers import Answers, check_shown
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_core.release.protocol import NO_LEASE, Leaf, LeaseTerms, encode_share
+from keyquorum_core.release.protocol import NO_LEASE, LeaseTerms, ReleaseEntry, encode_share
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
 from tests.support.scenes.gate import gates
@@ -26,7 +26,7 @@ def committee(tmp_path_factory):
 
 def test_no_release_is_proven_under_a_roster_without_a_ledger(committee):
     request, roster = committee.owner_request(), replace(committee.roster, log_key=None, oldest_release="")
-    leaf, proof = Leaf.parse(request.leaf), committee.ledger.shown(request.leaf, cosigned=True)
+    leaf, proof = ReleaseEntry.parse(request.leaf), committee.ledger.shown(request.leaf, cosigned=True)
     refused(Reason.LEDGER_ORIGIN, check_shown, proof, leaf.hash(), roster)
     refused(Reason.LEDGER_ORIGIN, verify._check_ledger, proof, leaf, roster, START)
 
@@ -43,7 +43,7 @@ def test_an_answer_that_does_not_verify_neither_counts_nor_blames(committee, fau
     answers = Answers(job, committee.roster, committee.quorum, recipient, "owner", clock=committee.clock)
     answer, window = node.gate.release(request), node.windows.current().statement
     refused(Reason.LEAF, answers.take, answer, window)
-    answers.take_leaf(request.leaf, committee.ledger.shown(request.leaf))
+    answers.take_entry(request.leaf, committee.ledger.shown(request.leaf))
     if fault == "no window":
         answers.take(answer, b"")
     else:
@@ -60,7 +60,7 @@ def test_a_share_with_wrong_terms_blames_its_custodian(committee, monkeypatch, c
     job = peek_request(request.manifest).binding()
     answers = Answers(job, committee.roster, committee.quorum, worker, "worker", clock=committee.clock, terms=certified)
     answers.ask(evidence=request.evidence)
-    answers.take_leaf(request.leaf, committee.ledger.shown(request.leaf))
+    answers.take_entry(request.leaf, committee.ledger.shown(request.leaf))
     monkeypatch.setattr("keyquorum_custodian.keys.seeds.encode_share", lambda seeds, _: encode_share(seeds, stated))
     answers.take(node.gate.release(request), node.windows.current().statement)
     assert answers.blamed == ("ch-1",)

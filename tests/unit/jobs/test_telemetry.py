@@ -14,8 +14,8 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.telemetry import (
     NO_BATCH,
     Batch,
-    Chain,
-    Record,
+    TelemetryChain,
+    TelemetryEvent,
     open_batch,
     open_records,
     seal_records,
@@ -80,14 +80,14 @@ def test_the_bytes_of_a_statement_and_a_record_are_pinned() -> None:
         + b'","last":true,"last_at":1800000005,"previous_sha256":"' + NO_BATCH.encode()
         + b'","reason":"LEASE","records":1,"sequence":0,"worker":"' + b"33" * 32 + b'"}'
     )  # fmt: skip
-    record = Record(NOW, "lease-renewed", {"seconds": 3600, "by": "a quorum"})
+    record = TelemetryEvent(NOW, "lease-renewed", {"seconds": 3600, "by": "a quorum"})
     assert record.to_bytes() == (
         b'{"event":"lease-renewed","time":1800000000,"values":{"by":"a quorum","seconds":3600}}'
     )
 
 
 def test_a_whole_chain_is_taken_and_says_that_it_is_whole() -> None:
-    chain = Chain(JOB, WORKER.public)
+    chain = TelemetryChain(JOB, WORKER.public)
     *most, last = envelopes(4)
     for envelope in most:
         chain.take(envelope)
@@ -105,7 +105,7 @@ def test_a_whole_chain_is_taken_and_says_that_it_is_whole() -> None:
 def test_any_other_order_or_choice_of_batches_breaks_it(order: list[int], count: int) -> None:
     made = envelopes(4)
     chosen = order[:count]
-    chain = Chain(JOB, WORKER.public)
+    chain = TelemetryChain(JOB, WORKER.public)
     taken = 0
     for expected, number in enumerate(chosen):
         if number != expected:
@@ -121,7 +121,7 @@ def test_any_other_order_or_choice_of_batches_breaks_it(order: list[int], count:
 
 def test_a_batch_of_another_chain_does_not_follow() -> None:
     """Signed by the same worker about the same job, after another first batch."""
-    chain = Chain(JOB, WORKER.public)
+    chain = TelemetryChain(JOB, WORKER.public)
     chain.take(envelopes(2)[0])
     with pytest.raises(RefusedError) as caught:
         chain.take(envelopes(2)[1])  # ML-DSA signatures are randomised: this chain's first batch is another
@@ -129,7 +129,10 @@ def test_a_batch_of_another_chain_does_not_follow() -> None:
 
 
 def test_records_come_back_as_they_were() -> None:
-    records = (Record(NOW, "usage", {"memory_bytes": 2**40, "step": "über"}), Record(NOW + 1, "ended", {}))
+    records = (
+        TelemetryEvent(NOW, "usage", {"memory_bytes": 2**40, "step": "über"}),
+        TelemetryEvent(NOW + 1, "ended", {}),
+    )
     content = seal_records(KEY, records, JOB, MAKER, 3)
     batch = Batch(
         **{
@@ -164,11 +167,11 @@ def test_records_come_back_as_they_were() -> None:
 )
 def test_records_of_anything_else_are_refused(event: str, values: dict[str, Any]) -> None:
     with pytest.raises(MalformedError):
-        Record(NOW, event, values)
+        TelemetryEvent(NOW, event, values)
 
 
 @given(st.binary(max_size=200))
 def test_nothing_but_typed_errors_comes_of_other_bytes(data: bytes) -> None:
-    for read in (Record.parse, Batch.parse):
+    for read in (TelemetryEvent.parse, Batch.parse):
         with pytest.raises(MalformedError):
             read(data)

@@ -12,7 +12,7 @@ import pytest
 
 from keyquorum.calls.inherited.environment import warn_of_missing
 from keyquorum.calls.project import Project
-from keyquorum.calls.snapshots import Snapshots
+from keyquorum.calls.snapshots import ValueSnapshots
 from keyquorum.functions.call_digest import call_digest
 from keyquorum_core.errors import StateError
 from tests.support.software import write
@@ -344,7 +344,7 @@ def test_a_call_that_reads_the_callers_environment_gets_a_warning_and_no_value(l
     importlib.reload(lab)
     for name in ("LAB_WRITTEN", "LAB_RATE", "LAB_GIVEN", "LAB_SHOTS"):
         monkeypatch.setenv(name, "hunter2")
-    pickled = Snapshots(Project([lab])).pickle(lambda: function(), (), {})
+    pickled = ValueSnapshots(Project([lab])).pickle(lambda: function(), (), {})
     for _ in range(2):
         warn_of_missing(pickled.environment, {"env": {"LAB_GIVEN": "1"}})
     assert sorted(record.args[0] for record in caplog.records) == ["LAB_RATE", "LAB_SHOTS"]

@@ -6,16 +6,16 @@ import pytest
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes import owners
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.cancellations import Cancellation
-from keyquorum_core.changes.decided import Decided, judge_decided
+from keyquorum_core.changes.decided import CommitDeclaration, judge_committed
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
 from keyquorum_core.changes.epochs import Erasure
-from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
-from keyquorum_core.changes.transfers import Acceptance, Transfer
+from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import peek_payload, sign_many
@@ -42,8 +42,8 @@ def outcome(*contents, **leaf):
     """The outcome of the last of these changes. ``leaf`` replaces members of its leaf."""
     ledger = Ledger()
     for content in (sign_roster(FIRST, [identity("ann")]), *contents[:-1]):
-        assert ledger.enter(leaf_of(content, NOW), content)[0] == "ok"
-    return ledger.enter(replace(leaf_of(contents[-1], NOW), **leaf), contents[-1])[0]
+        assert ledger.enter(ledger_entry_of(content, NOW), content)[0] == "ok"
+    return ledger.enter(replace(ledger_entry_of(contents[-1], NOW), **leaf), contents[-1])[0]
 
 
 def signed_by_strangers():
@@ -54,7 +54,7 @@ def signed_by_strangers():
 VOID = {
     "a certificate of strangers": (lambda: [signed_by_strangers()], Reason.SIGNATURE),
     "a certificate of a repair": (
-        lambda: [certificate(4, DIGEST, kind=Kind.REPAIR, target=EVERYONE[0])],
+        lambda: [certificate(4, DIGEST, kind=CeremonyKind.REPAIR, target=EVERYONE[0])],
         Reason.CEREMONY,
     ),
     "a cancelled erasure": (lambda: [cancel("erase 2", "ann"), erasure(2, OrderedBy.OPERATORS)], Reason.STATE),
@@ -115,7 +115,7 @@ RELEASE_OF_SECRETS = replace(RELEASE_OF_A_FILE, files=(SLOTS_PREFIX.ljust(64, "0
 @pytest.mark.parametrize(
     ("valid", "member"),
     [
-        (Decided(DIGEST, DIGEST), "history"),
+        (CommitDeclaration(DIGEST, DIGEST), "history"),
         (Waited(DIGEST, DIGEST), "change"),
         (Acceptance("bob", BOB, DIGEST), "transfer"),
         (OldEpochs("ch-1", DIGEST, ()), "roster"),
@@ -144,12 +144,12 @@ def test_an_approval_without_a_scope_is_void():
 
 def test_only_a_custodian_of_the_roster_says_what_is_decided():
     def said_by(name):
-        return Decided(DIGEST, identity(name).public.fingerprint).sign(identity(name), FIRST, NOW)
+        return CommitDeclaration(DIGEST, identity(name).public.fingerprint).sign(identity(name), FIRST, NOW)
 
     assert outcome(said_by(EVERYONE[0])) == "ok"
     ledger = Ledger()
     ledger.roster = FIRST
-    error = refused(Reason.ROSTER, judge_decided, said_by("stranger"), ledger)
+    error = refused(Reason.ROSTER, judge_committed, said_by("stranger"), ledger)
     assert isinstance(error, StateError)
     assert "no such custodian" in error.message
 
@@ -160,7 +160,7 @@ def accepted_by_bob(content):
 
 def transfer_to_bob():
     """All changes that make bob the heir of alice."""
-    offer = Transfer("alice", ALICE, "bob", BOB.fingerprint, by_operators=False).change(FIRST, NOW)
+    offer = OwnerTransfer("alice", ALICE, "bob", BOB.fingerprint, by_operators=False).change(FIRST, NOW)
     content = sign_bulletin(offer, [identity("alice")])
     quorum = map(identity, EVERYONE[:2])
     waited = [Waited(offer.digest, each.public.fingerprint).sign(each, FIRST, NOW) for each in quorum]

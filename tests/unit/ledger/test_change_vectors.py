@@ -6,13 +6,13 @@ import json
 
 import pytest
 
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import NO_HISTORY, next_history
-from keyquorum_core.changes.statement import STATEMENT_TYPE, Question, Statement
+from keyquorum_core.changes.statement import STATEMENT_TYPE, LedgerStatement, Question
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from tests.support.logs.vectors import DOCUMENT, NAMED, Ledger
@@ -22,7 +22,7 @@ from tests.support.samples.signed_vectors import load
 def test_the_ledger_of_the_vectors():
     ledger, history = Ledger(), NO_HISTORY
     for vector in (each for each in DOCUMENT["vectors"] if "leaf" in each):
-        leaf, history = Change.parse(vector["leaf"]), next_history(history, vector["leaf"])
+        leaf, history = ChangeEntry.parse(vector["leaf"]), next_history(history, vector["leaf"])
         assert (leaf.content_sha256, history) == (hashlib.sha256(vector["envelope"]).hexdigest(), vector["history"])
         assert ledger.enter(leaf, vector["envelope"]) == (vector["expect"], vector["means"]), vector["name"]
 
@@ -33,7 +33,7 @@ def test_statements(name):
         peek_roster(NAMED["the first roster"]["envelope"]),
         Question(DOCUMENT["nonce"], (DOCUMENT["topic"],)),
     )
-    found = Statements(roster, question, {roster.custodians[0].id: NAMED[name]["envelope"]}, {})
+    found = LedgerStatements(roster, question, {roster.custodians[0].id: NAMED[name]["envelope"]}, {})
     assert ("current" if found.current else "valid" if found.valid else "invalid") == NAMED[name]["expect"]
 
 
@@ -48,7 +48,7 @@ def test_the_signed_bytes_are_pinned():
     assert list(change.body) == ["digest", "grants", "identity", "name", "owner"]
     assert STATEMENT_TYPE == "application/vnd.keyquorum.statement.v1+json"
     payload = peek_payload(NAMED["a statement"]["envelope"], STATEMENT_TYPE, "statement")
-    assert Statement.parse(payload).payload() == payload
+    assert LedgerStatement.parse(payload).payload() == payload
 
 
 def test_the_members_about_older_epochs_are_pinned():
@@ -61,7 +61,7 @@ def test_the_members_about_older_epochs_are_pinned():
     assert not {"keys", "holds"} & json.loads(plain).keys()
     assert json.loads(payload) == {**json.loads(plain), "keys": keys, "holds": ["hr/2", "hr/4"]}
     assert b',"holds":["hr/2","hr/4"],"keys":{"hr":"4/04' in payload
-    found = Statement.parse(payload)
+    found = LedgerStatement.parse(payload)
     assert (found.holds, found.payload()) == (("hr/2", "hr/4"), payload)
 
 
@@ -69,7 +69,7 @@ def test_the_members_about_older_epochs_are_pinned():
 def test_holds_is_left_out_or_lists_epochs(holds):
     payload = peek_payload(NAMED["a statement about older epochs"]["envelope"], STATEMENT_TYPE, "statement")
     with pytest.raises(MalformedError):
-        Statement.parse(payload.replace(b'["hr/2","hr/4"]', holds))
+        LedgerStatement.parse(payload.replace(b'["hr/2","hr/4"]', holds))
 
 
 def test_the_members_about_a_kept_change_are_pinned():
@@ -81,7 +81,7 @@ def test_the_members_about_a_kept_change_are_pinned():
     assert list(topic) == ["decided", "decided_means", "newest", "newest_means", "tag"]
     assert json.loads(payload) == {**json.loads(plain), "topics": [topic | kept]}
     assert b'"decided_means":"","kept":"' + b"ef" * 32 + b'","kept_means":"' + b"05" * 32 + b'","newest":' in payload
-    found = Statement.parse(payload)
+    found = LedgerStatement.parse(payload)
     assert (found.topics[0].kept, found.topics[0].kept_means, found.payload()) == ("ef" * 32, "05" * 32, payload)
 
 
@@ -89,14 +89,14 @@ def test_the_members_about_a_kept_change_are_pinned():
 def test_the_members_about_a_kept_change_are_left_out_or_filled(right, wrong):
     payload = peek_payload(NAMED["a statement with a kept change"]["envelope"], STATEMENT_TYPE, "statement")
     with pytest.raises(MalformedError):
-        Statement.parse(payload.replace(right, wrong))
+        LedgerStatement.parse(payload.replace(right, wrong))
 
 
 def test_the_ledger_with_the_rare_kinds_and_the_exceptions():
     document, ledger = load("change-rules"), Ledger()
     ledger.cluster_id = document["cluster_id"]
     for vector in document["vectors"]:
-        found = ledger.enter(Change.parse(vector["leaf"]), vector["envelope"])
+        found = ledger.enter(ChangeEntry.parse(vector["leaf"]), vector["envelope"])
         assert found == (vector["expect"], vector["means"]), vector["name"]
 
 
@@ -104,7 +104,7 @@ def test_a_statement_without_the_subject_of_the_question_is_invalid():
     roster = peek_roster(NAMED["the first roster"]["envelope"])
     custodian = roster.custodians[0].id
     question = Question(DOCUMENT["nonce"], (DOCUMENT["topic"],), subject="owner alice")
-    found = Statements(roster, question, {custodian: NAMED["a statement"]["envelope"]}, {})
+    found = LedgerStatements(roster, question, {custodian: NAMED["a statement"]["envelope"]}, {})
     assert not found.valid
     assert found.problems[custodian] == "its statement answers another question"
 
@@ -113,7 +113,7 @@ def test_the_members_about_an_inherited_service_are_pinned():
     envelope = NAMED["another question, about an inherited service"]["envelope"]
     payload = peek_payload(envelope, STATEMENT_TYPE, "statement")
     assert f'"owner":"bob","owner_fingerprint":"{"06" * 32}","passed_on":"{"07" * 16}",'.encode() in payload
-    assert Statement.parse(payload).payload() == payload
+    assert LedgerStatement.parse(payload).payload() == payload
 
 
 def test_the_cancellation_of_a_job_is_pinned():

@@ -20,20 +20,20 @@ from keyquorum_core.leaves.types import (
     LEAF_TYPES,
     MAX_LEAF,
     NOTHING,
-    Alarm,
+    AlarmEntry,
     Ceremony,
-    Continuation,
-    Drill,
+    DrillEntry,
     JobDenied,
     JobSubmitted,
-    LedgerLeaf,
-    Result,
+    LedgerEntry,
+    ResultEntry,
     ResultOfRanks,
-    Revocation,
-    RosterInUse,
-    Telemetry,
-    custodian_seat,
-    parse_leaf,
+    RevocationEntry,
+    RosterInUseEntry,
+    SuccessorLedgerEntry,
+    TelemetryEntry,
+    custodian_decision_point,
+    parse_ledger_entry,
 )
 from keyquorum_core.ledger.merkle import leaf_hash
 
@@ -47,23 +47,23 @@ SUBMITTED = next(v["data"].encode() for v in GOOD if v["name"] == "job.submitted
 def test_vector(vector: dict[str, Any]) -> None:
     data = vector["data"].encode()
     if vector["expect"] == "ok":
-        leaf = parse_leaf(data)
+        leaf = parse_ledger_entry(data)
         assert leaf.to_bytes() == data
         assert leaf.hash().hex() == vector["hash"] == leaf_hash(data).hex()
     else:
         with pytest.raises(MalformedError) as caught:
-            parse_leaf(data)
+            parse_ledger_entry(data)
         assert caught.value.reason == vector["expect"]
 
 
 @pytest.mark.parametrize("vector", GOOD, ids=lambda vector: ascii(vector["name"]))
 def test_the_quick_search_finds_what_the_parser_accepts(vector):
-    leaf = parse_leaf(vector["data"].encode())
-    kind = type(leaf) if isinstance(leaf, LedgerLeaf) else types.Change
+    leaf = parse_ledger_entry(vector["data"].encode())
+    kind = type(leaf) if isinstance(leaf, LedgerEntry) else types.ChangeEntry
     every = [each["data"].encode() for each in DOCUMENT["vectors"]]
     found = list(kind.among(every))
     assert found == [each for each in map(kind.recognise, every) if each is not None]
-    assert (leaf in found) == isinstance(leaf, LedgerLeaf)
+    assert (leaf in found) == isinstance(leaf, LedgerEntry)
 
 
 def test_every_type_has_a_vector_and_most_are_negative() -> None:
@@ -92,7 +92,7 @@ def test_members_are_pinned() -> None:
     found = {
         kind.TYPE: (kind.VERSION, " ".join(sorted(field.name for field in dataclasses.fields(kind))))
         for kind in (
-            JobSubmitted, JobDenied, Telemetry, Result, Ceremony, RosterInUse, Revocation, Drill, Alarm, Continuation
+            JobSubmitted, JobDenied, TelemetryEntry, ResultEntry, Ceremony, RosterInUseEntry, RevocationEntry, DrillEntry, AlarmEntry, SuccessorLedgerEntry
         )
     }  # fmt: skip
     decided = "decision_sha256 {} policy_sha256 policy_version {}"
@@ -125,17 +125,17 @@ def test_members_are_pinned() -> None:
 
 
 def test_the_bytes_of_a_leaf_are_pinned() -> None:
-    roster = RosterInUse(roster_sha256="5" * 64, roster_version=2, custodians=5, expires_at=1_900_000_000, time=7)
+    roster = RosterInUseEntry(roster_sha256="5" * 64, roster_version=2, custodians=5, expires_at=1_900_000_000, time=7)
     assert roster.to_bytes() == (
         b'{"custodians":5,"expires_at":1900000000,"roster_sha256":"' + b"5" * 64 + b'","roster_version":2,"time":7,'
         b'"type":"roster","version":1}'
     )
-    following = Continuation(origin_sha256="1" * 64, keys_sha256="2" * 64, size=9, root_sha256="3" * 64, time=7)
+    following = SuccessorLedgerEntry(origin_sha256="1" * 64, keys_sha256="2" * 64, size=9, root_sha256="3" * 64, time=7)
     assert following.to_bytes() == (
         b'{"keys_sha256":"' + b"2" * 64 + b'","origin_sha256":"' + b"1" * 64 + b'","root_sha256":"' + b"3" * 64
         + b'","size":9,"time":7,"type":"continuation","version":1}'
     )  # fmt: skip
-    alarm = Alarm(alarm="fork", seat=custodian_seat("ch-1"), evidence_sha256=NOTHING, time=1)
+    alarm = AlarmEntry(alarm="fork", seat=custodian_decision_point("ch-1"), evidence_sha256=NOTHING, time=1)
     assert alarm.to_bytes() == (
         b'{"alarm":"fork","evidence_sha256":"' + NOTHING.encode() + b'","seat":"custodian/ch-1","time":1,'
         b'"type":"alarm","version":1}'
@@ -153,7 +153,7 @@ def test_no_member_takes_a_free_text() -> None:
                 if name == "export_control" and personal == "Alice Example":
                     continue  # a class such as "5A002 b" has letters, digits and spaces; the manifest has it too
                 with pytest.raises(MalformedError):
-                    parse_leaf(data)
+                    parse_ledger_entry(data)
 
 
 def test_an_owner_is_a_digest() -> None:
@@ -168,7 +168,7 @@ def test_a_changed_byte_is_another_leaf_or_none(position: int, value: int) -> No
     changed = bytearray(SUBMITTED)
     changed[position] = value
     try:
-        leaf = parse_leaf(bytes(changed))
+        leaf = parse_ledger_entry(bytes(changed))
     except MalformedError:
         return
     assert leaf.to_bytes() == changed
@@ -178,15 +178,15 @@ def test_parsing_one_type_refuses_the_others() -> None:
     with pytest.raises(KeyquorumError) as caught:
         JobDenied.parse(SUBMITTED)
     assert caught.value.reason is Reason.MALFORMED
-    assert isinstance(JobSubmitted.parse(SUBMITTED), LedgerLeaf)
+    assert isinstance(JobSubmitted.parse(SUBMITTED), LedgerEntry)
 
 
 def test_the_result_of_64_ranks_fits_and_is_a_result() -> None:
-    leaf = parse_leaf(next(each["data"].encode() for each in GOOD if each["name"] == "result of three ranks"))
+    leaf = parse_ledger_entry(next(each["data"].encode() for each in GOOD if each["name"] == "result of three ranks"))
     assert isinstance(leaf, ResultOfRanks)
     largest = dataclasses.replace(leaf, ranks_evidence_sha256=(leaf.evidence_sha256, *(f"{n:064}" for n in range(63))))
-    assert parse_leaf(largest.to_bytes()) == largest
-    assert isinstance(largest, Result)
+    assert parse_ledger_entry(largest.to_bytes()) == largest
+    assert isinstance(largest, ResultEntry)
 
 
 def test_the_largest_leaf_fits() -> None:
@@ -194,5 +194,5 @@ def test_the_largest_leaf_fits() -> None:
     regions = tuple(sorted(f"{number:032d}" for number in range(64)))
     largest = dataclasses.replace(leaf, key_id="k" * 64, regions=regions, export_control="E" * 64)
     assert len(largest.to_bytes()) < MAX_LEAF
-    assert parse_leaf(largest.to_bytes()) == largest
+    assert parse_ledger_entry(largest.to_bytes()) == largest
     assert types.MAX_LEAF < 65_535

@@ -26,7 +26,7 @@ from keyquorum_core.ledger.cosignatures import (
 )
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_SIZE
-from keyquorum_core.ledger.notes import Note, NoteSignature, parse_note
+from keyquorum_core.ledger.notes import NoteSignature, SignedNote, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey, decode_base64
 from keyquorum_core.ledger.witness_keys import WitnessKeys
 from tests.support.vendors.refusals import refusal
@@ -71,7 +71,7 @@ def with_text(text: bytes) -> bytes:
 
     Use it only for input that is refused before signatures are checked.
     """
-    return Note(text, SIGNED.note.signatures).encode()
+    return SignedNote(text, SIGNED.note.signatures).encode()
 
 
 # What is signed, byte for byte
@@ -157,7 +157,7 @@ def test_a_checkpoint_opens_under_both_signatures() -> None:
 def test_one_signature_of_the_log_is_not_enough(left_out: int) -> None:
     lines = SIGNED.note.signatures[:left_out] + SIGNED.note.signatures[left_out + 1 :]
     for extra in ((), WITNESSES["ch-1"].cosign(CHECKPOINT, NOW)):
-        assert reason_of(Note(SIGNED.note.text, (*lines, *extra)).encode()) is Reason.SIGNATURE_MISSING
+        assert reason_of(SignedNote(SIGNED.note.text, (*lines, *extra)).encode()) is Reason.SIGNATURE_MISSING
 
 
 def test_a_checkpoint_of_another_log_is_refused() -> None:
@@ -170,7 +170,7 @@ def test_a_line_with_the_logs_key_id_by_another_key_is_refused() -> None:
     for at in (0, 1):
         forged = list(SIGNED.note.signatures)
         forged[at] = NoteSignature(ORIGIN, forged[at].key_id, lines[at].signature)
-        assert reason_of(Note(SIGNED.note.text, tuple(forged)).encode()) is Reason.SIGNATURE
+        assert reason_of(SignedNote(SIGNED.note.text, tuple(forged)).encode()) is Reason.SIGNATURE
 
 
 def test_lines_under_each_others_key_id_are_refused() -> None:
@@ -179,7 +179,7 @@ def test_lines_under_each_others_key_id_are_refused() -> None:
         NoteSignature(ORIGIN, second.key_id, first.signature),
         NoteSignature(ORIGIN, first.key_id, second.signature),
     )
-    assert reason_of(Note(SIGNED.note.text, swapped).encode()) is Reason.SIGNATURE
+    assert reason_of(SignedNote(SIGNED.note.text, swapped).encode()) is Reason.SIGNATURE
 
 
 @pytest.mark.parametrize("changed", [Checkpoint(ORIGIN, 43, ROOT), Checkpoint(ORIGIN, 42, ROOT[::-1])])
@@ -195,7 +195,7 @@ def test_a_changed_bit_of_either_line_is_refused(at: int) -> None:
         raw[at] ^= 1
         for signature in (bytes(raw), bytes(raw)[:-1], lines[number].signature + b"\0", lines[number].signature[:4]):
             lines[number] = NoteSignature(ORIGIN, SIGNED.note.signatures[number].key_id, signature)
-            assert reason_of(Note(SIGNED.note.text, tuple(lines)).encode()) is Reason.SIGNATURE
+            assert reason_of(SignedNote(SIGNED.note.text, tuple(lines)).encode()) is Reason.SIGNATURE
 
 
 def test_unknown_lines_change_nothing() -> None:

@@ -11,7 +11,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.proofs import reader_of
 from keyquorum_core.ledger.segments import Segment, cut_segment
-from keyquorum_custodian.ledger.copies import LeafCopies
+from keyquorum_custodian.ledger.copies import EntryCopies
 from tests.support.ledger import MemoryLog
 
 
@@ -54,14 +54,14 @@ def leaves(first: int, end: int) -> list[bytes]:
 
 
 def test_the_newest_leaves_are_kept_without_gaps_across_restarts(tmp_path: Path) -> None:
-    copies = LeafCopies(tmp_path / "copies.db", max_leaves=100)
+    copies = EntryCopies(tmp_path / "copies.db", max_leaves=100)
     assert copies.range("a") == (0, 0)
     assert copies.keep("a", 10, leaves(10, 20)) == (10, 20)
     assert copies.keep("a", 15, leaves(15, 25)) == (10, 25), "an overlap"
     assert copies.keep("a", 3, leaves(3, 9)) == (10, 25), "older leaves are not needed"
     assert copies.keep("b", 0, leaves(0, 3)) == (0, 3)
     copies.close()
-    copies = LeafCopies(tmp_path / "copies.db", max_leaves=100)
+    copies = EntryCopies(tmp_path / "copies.db", max_leaves=100)
     assert copies.read("a", 12) == leaves(12, 25)
     assert copies.read("a", 9) == copies.read("a", 25) == []
     assert copies.keep("a", 30, leaves(30, 35)) == (30, 35), "a gap"
@@ -74,7 +74,7 @@ def test_the_newest_leaves_are_kept_without_gaps_across_restarts(tmp_path: Path)
 
 
 def test_the_file_is_limited_in_bytes_and_answers_in_pieces(tmp_path: Path) -> None:
-    copies = LeafCopies(tmp_path / "copies.db", max_bytes=3 << 20)
+    copies = EntryCopies(tmp_path / "copies.db", max_bytes=3 << 20)
     for number in range(8):
         first, end = copies.keep("a", number, [bytes(700_000)])
         assert end == number + 1
@@ -84,7 +84,7 @@ def test_the_file_is_limited_in_bytes_and_answers_in_pieces(tmp_path: Path) -> N
 
 
 def test_leaves_that_must_adjoin_never_replace_the_copies(tmp_path: Path) -> None:
-    copies = LeafCopies(tmp_path / "copies.db")
+    copies = EntryCopies(tmp_path / "copies.db")
     assert copies.keep("log", 0, [b"a", b"b"], adjoining=True) == (0, 2)
     assert copies.keep("log", 3, [b"d"], adjoining=True) == (0, 2)
     assert copies.keep("log", 1, [b"b", b"c"], adjoining=True) == (0, 3)
@@ -95,7 +95,7 @@ def test_leaves_that_must_adjoin_never_replace_the_copies(tmp_path: Path) -> Non
 def test_a_damaged_file_is_replaced(tmp_path: Path) -> None:
     file = tmp_path / "copies.db"
     file.write_bytes(b"not a database" * 1000)
-    copies = LeafCopies(file)
+    copies = EntryCopies(file)
     with pytest.raises(UnavailableError):
         copies.range("a")
     assert copies.keep("a", 0, leaves(0, 3)) == (0, 3)
@@ -104,7 +104,7 @@ def test_a_damaged_file_is_replaced(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("end", [15, 20, 275, 276, 277, 1000])
 def test_many_leaves_at_once_keep_their_numbers(tmp_path, end):
-    copies = LeafCopies(tmp_path / "copies.db")
+    copies = EntryCopies(tmp_path / "copies.db")
     copies.keep("a", 10, leaves(10, 20))
     assert copies.keep("a", 13, leaves(13, end)) == (10, max(20, end))
     assert copies.read("a", 10) == leaves(10, max(20, end))

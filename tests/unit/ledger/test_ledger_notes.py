@@ -17,8 +17,8 @@ from keyquorum_core.ledger.notes import (
     MAX_LINE,
     MAX_NOTE,
     MAX_SIGNATURES,
-    Note,
     NoteSignature,
+    SignedNote,
     parse_note,
     parse_signature_lines,
 )
@@ -29,7 +29,7 @@ ED25519_PUBLIC = ED25519.public_key().public_bytes_raw()
 ML_DSA_PUBLIC = MLDSA44PrivateKey.from_seed_bytes(b"\x02" * 32).public_key().public_bytes_raw()
 KEY = VerifierKey("example.org/log", SignatureType.ED25519, ED25519_PUBLIC)
 TEXT = b"one\n\ntwo\n"
-GOOD = Note(TEXT, (NoteSignature(KEY.name, KEY.key_id, ED25519.sign(TEXT)),)).encode()
+GOOD = SignedNote(TEXT, (NoteSignature(KEY.name, KEY.key_id, ED25519.sign(TEXT)),)).encode()
 LINE = NoteSignature(KEY.name, KEY.key_id, b"s" * 64).line()
 
 
@@ -118,15 +118,15 @@ def test_the_text_ends_at_the_last_empty_line() -> None:
 
 
 def test_layout_of_a_note_is_pinned() -> None:
-    note = Note(b"text\n", (NoteSignature("a", b"\1\2\3\4", b"\5"), NoteSignature("é", b"\0" * 4, b"\6")))
+    note = SignedNote(b"text\n", (NoteSignature("a", b"\1\2\3\4", b"\5"), NoteSignature("é", b"\0" * 4, b"\6")))
     assert note.encode() == "text\n\n— a AQIDBAU=\n— é AAAAAAY=\n".encode()
 
 
 def test_a_line_counts_for_a_key_only_by_name_and_id() -> None:
     other = VerifierKey("example.org/other", SignatureType.ED25519, ED25519_PUBLIC)
     lines = (NoteSignature(KEY.name, other.key_id, b"x"), NoteSignature(other.name, KEY.key_id, b"y"))
-    assert Note(TEXT, lines).signature_of(KEY) is None
-    assert Note(TEXT, lines).signature_of(other) is None
+    assert SignedNote(TEXT, lines).signature_of(KEY) is None
+    assert SignedNote(TEXT, lines).signature_of(other) is None
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.merkle import leaf_hash
-from keyquorum_core.ledger.notes import Note
+from keyquorum_core.ledger.notes import SignedNote
 from keyquorum_core.ledger.proofs import inclusion_proof, reader_of
 from keyquorum_core.ledger.tlog_proof import MAX_EXTRA, MAX_TLOG_PROOF, TlogProof
 from keyquorum_core.ledger.witness_policy import MAX_WITNESSES, WitnessPolicy, witness_policy
@@ -211,7 +211,7 @@ def test_every_listed_key_of_the_log_must_have_signed() -> None:
     data = cosigned("ch-1")
     assert both.verify(data, now=NOW, oldest=0).checkpoint == one.verify(data, now=NOW, oldest=0).checkpoint
     note = SIGNED.with_signatures(*WITNESSES["ch-1"].cosign(SIGNED.checkpoint, NOW)).note
-    without = Note(note.text, (note.signatures[0], *note.signatures[2:])).encode()
+    without = SignedNote(note.text, (note.signatures[0], *note.signatures[2:])).encode()
     assert one.verify(without, now=NOW, oldest=0).checkpoint == SIGNED.checkpoint
     with pytest.raises(RefusedError) as caught:
         both.verify(without, now=NOW, oldest=0)

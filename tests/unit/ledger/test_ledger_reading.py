@@ -16,7 +16,7 @@ import pytest
 from keyquorum.cluster.ledger.export import export
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum.cluster.ledger.job_proofs import belongs_to, prove_job
-from keyquorum.cluster.ledger.proving import LoggedLeaf, prove
+from keyquorum.cluster.ledger.proving import LoggedEntry, prove
 from keyquorum.cluster.ledger.source import DirectorySource, LogSource
 from keyquorum.cluster.ledger.verification import latest_checkpoint, verify_log
 from keyquorum.cluster.progress import Progress
@@ -256,10 +256,10 @@ def test_what_is_no_url_of_a_log(url: str) -> None:
 async def test_every_leaf_is_proven(log: TestLog, tmp_path: Path) -> None:
     source = DirectorySource(log.write(tmp_path))
     checkpoint = Checkpoint(ORIGIN, 600, log.root())
-    given = [LoggedLeaf(number, LEAVES[number]) for number in range(600)]
+    given = [LoggedEntry(number, LEAVES[number]) for number in range(600)]
     proven = [each.index async for each, proof in prove(source, checkpoint, given)]
     assert proven == list(range(600))
-    error = await refused(anext(prove(source, checkpoint, [LoggedLeaf(3, LEAVES[4])])))
+    error = await refused(anext(prove(source, checkpoint, [LoggedEntry(3, LEAVES[4])])))
     assert error.reason is Reason.LEDGER_PROOF
 
 

@@ -26,7 +26,7 @@ from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.ledger.witness_keys import WitnessKeys
 from keyquorum_core.ledger.witness_policy import WitnessPolicy
 from keyquorum_core.quorum import Custodian, Quorum
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.scenes.ledger_world import TestLog, World
 
 Vector = dict[str, Any]
@@ -65,7 +65,7 @@ def replay(v: Vector) -> Vector:
                 tree.append(leaf_hash(leaf))
             return {"root": tree.root().hex()}
         case "leaf":
-            return {"hash": Leaf.parse(data).hash().hex()}
+            return {"hash": ReleaseEntry.parse(data).hash().hex()}
         case "inclusion":
             leaf, root = unhex([v["leaf_hash"], v["root"]])
             verify_inclusion(leaf, v["index"], v["size"], unhex(v["proof"]), root)

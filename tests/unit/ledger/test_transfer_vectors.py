@@ -6,14 +6,14 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.changes import transfers, waiting
-from keyquorum_core.changes.rules import judge, leaf_of, name_of
+from keyquorum_core.changes.rules import judge, ledger_entry_of, name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.changes.transfers import Step, Transfer
+from keyquorum_core.changes.transfers import CompletedTransfer, OwnerTransfer
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.datasets.deletion import DATA_SET, DELETION_TYPE, Deletion
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST
@@ -37,7 +37,7 @@ class Ledger:
     def enter(self, content, leaf=None):
         self.size += 1
         try:
-            effect = judge(leaf or leaf_of(content, NOW), content, self)
+            effect = judge(leaf or ledger_entry_of(content, NOW), content, self)
         except KeyquorumError as error:
             return error.reason, {}
         means = {topic.tag: value for topic, value in {**effect.marks, effect.topic: effect.means}.items()}
@@ -63,7 +63,7 @@ def ledger():
 def test_the_ledger_of_the_vectors():
     ledger = Ledger()
     for vector in (each for each in DOCUMENT["vectors"] if "leaf" in each):
-        found = ledger.enter(vector["envelope"], Change.parse(vector["leaf"]))
+        found = ledger.enter(vector["envelope"], ChangeEntry.parse(vector["leaf"]))
         assert found == (vector["expect"], vector["means"]), vector["name"]
 
 
@@ -91,10 +91,10 @@ def test_the_signed_bytes_are_pinned():
 
 
 def test_two_owners_that_name_each_other_form_no_circle(ledger):
-    there, back = transfer(TO_BOB, "alice"), transfer(Transfer("bob", BOB, "alice", ALICE.fingerprint), "bob")
+    there, back = transfer(TO_BOB, "alice"), transfer(OwnerTransfer("bob", BOB, "alice", ALICE.fingerprint), "bob")
     assert ledger.outcomes(there, back, acceptance(there), acceptance(back, "alice")) == ["ok"] * 4
     assert (ledger.wait(there), ledger.wait(back)) == ("over", "cancelled")
-    kept = InForce("", str(Step("bob", "alice", ALICE.fingerprint, False)), 0, bytes)
+    kept = InForce("", str(CompletedTransfer("bob", "alice", ALICE.fingerprint, False)), 0, bytes)
     ledger.topics[transfers.retired(BOB.fingerprint).tag] = kept
     refused(Reason.STATE, transfers.steps_from, ALICE.fingerprint, ledger.newest)
 
@@ -126,7 +126,7 @@ def test_a_revoked_heir_cannot_accept(ledger):
 
 def test_a_second_transfer_of_a_name_keeps_the_first_in_its_chain(ledger):
     first = transfer(replace(TO_BOB, heir="alice", by_operators=True), "ann")
-    second = transfer(Transfer("alice", BOB, "carol", CAROL.fingerprint), "bob")
+    second = transfer(OwnerTransfer("alice", BOB, "carol", CAROL.fingerprint), "bob")
     for each, accepted in ((first, acceptance(first, name="alice")), (second, acceptance(second, "carol"))):
         assert (ledger.outcomes(each, accepted), ledger.wait(each)) == (["ok", "ok"], "over")
     steps = transfers.steps_from(ledger.newest(transfers.transferred("alice")).means, ledger.newest)
@@ -136,10 +136,10 @@ def test_a_second_transfer_of_a_name_keeps_the_first_in_its_chain(ledger):
 @pytest.mark.parametrize("second", ["inherits", "retires"])
 def test_of_two_transfers_that_wait_only_the_first_gives_an_identity_its_name(ledger, second):
     first = transfer(TO_BOB, "alice")
-    other = transfer(Transfer("carol", CAROL, "eve", BOB.fingerprint), "carol")
+    other = transfer(OwnerTransfer("carol", CAROL, "eve", BOB.fingerprint), "carol")
     accepted = acceptance(other, name="eve")
     if second == "retires":
-        other = transfer(Transfer("eve", BOB, "carol", CAROL.fingerprint), "bob")
+        other = transfer(OwnerTransfer("eve", BOB, "carol", CAROL.fingerprint), "bob")
         accepted = acceptance(other, "carol")
     assert ledger.outcomes(other, accepted, first, acceptance(first)) == ["ok"] * 4
     assert (ledger.wait(first), ledger.wait(other)) == ("over", "cancelled")

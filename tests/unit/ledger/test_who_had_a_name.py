@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from keyquorum_core.changes import transfers
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.transfers import Transfer, follow, follow_stated, walk_holders, walk_inheritance
+from keyquorum_core.changes.transfers import OwnerTransfer, follow, follow_stated, walk_holders, walk_inheritance
 from keyquorum_core.errors import Reason
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.vector_files import NOW, identity
@@ -31,7 +31,7 @@ class Marks(dict):
         return self.get(topic, "")
 
     def transfer(self, giver, heir, by_operators=False):
-        change = Transfer(NAMES[giver], KEYS[giver], NAMES[heir], IDS[heir], by_operators).change(FIRST, NOW)
+        change = OwnerTransfer(NAMES[giver], KEYS[giver], NAMES[heir], IDS[heir], by_operators).change(FIRST, NOW)
         self[transfers.acceptance_topic(change.digest)] = ""
         self.update(transfers.take_effect(change, self))
 
@@ -94,5 +94,5 @@ def test_no_walk_leads_through_an_heir_that_has_retired_under_another_name():
     marks.transfer(0, 4)
     marks.transfer(4, 6)
     assert [each.heir for each in follow(transfers.walk_steps(IDS[0]), marks.newest)] == ["bob", "carol"]
-    marks[transfers.retired(IDS[4])] = str(transfers.Step("erin", "carol", IDS[6], by_operators=False))
+    marks[transfers.retired(IDS[4])] = str(transfers.CompletedTransfer("erin", "carol", IDS[6], by_operators=False))
     refused(Reason.STATE, follow, transfers.walk_steps(IDS[0]), marks.newest)

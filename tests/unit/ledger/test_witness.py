@@ -15,7 +15,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, witnessed
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint
 from keyquorum_core.ledger.merkle import leaf_hash
-from keyquorum_core.ledger.notes import Note, NoteSignature
+from keyquorum_core.ledger.notes import NoteSignature, SignedNote
 from keyquorum_custodian.decide.release.request import NOWHERE
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
@@ -138,7 +138,7 @@ def test_a_tree_this_custodian_never_accepted_shows_nothing(scene: Scene) -> Non
 
 
 def _note(signed: SignedCheckpoint, text: bytes | None = None, *lines: NoteSignature) -> bytes:
-    return Note(text or signed.note.text, lines or signed.note.signatures).encode()
+    return SignedNote(text or signed.note.text, lines or signed.note.signatures).encode()
 
 
 @pytest.mark.parametrize(
@@ -324,11 +324,11 @@ def test_cosignatures_short_of_a_quorum_vouch_for_nothing(scene: Scene, what: st
     lines = good.note.signatures
     cosigned = {
         "one custodian": scene.log.cosigned(by=["is-1"]),
-        "one key each": dataclasses.replace(good, note=Note(good.note.text, (*lines[:3], lines[4]))),
+        "one key each": dataclasses.replace(good, note=SignedNote(good.note.text, (*lines[:3], lines[4]))),
         "too old": scene.log.cosigned(by=OTHERS, at=START - AGE - 1),
         "from the future": scene.log.cosigned(by=OTHERS, at=START + CLOCK_SKEW + 1),
         "a forged line": dataclasses.replace(
-            good, note=Note(good.note.text, (*lines[:5], dataclasses.replace(lines[5], signature=bytes(2428))))
+            good, note=SignedNote(good.note.text, (*lines[:5], dataclasses.replace(lines[5], signature=bytes(2428))))
         ),
     }[what]
     reason = Reason.SIGNATURE if what == "a forged line" else Reason.LEDGER_UNWITNESSED

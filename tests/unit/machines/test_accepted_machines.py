@@ -15,7 +15,7 @@ import yaml
 
 from deploy.guest.settings import check_image, check_settings
 from keyquorum_core.attestation.azure.reference import AzureReferenceValues
-from keyquorum_core.attestation.inventory import HardwareId, Inventory, Machine
+from keyquorum_core.attestation.inventory import HardwareId, Inventory, InventoryMachine
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.tdx.endorsing import ppid_in
@@ -101,7 +101,9 @@ def test_every_setting_of_an_snp_machine_can_be_required(files, moment):
     report, *chain = (vector(f"sev_snp/{name}") for name in files)
     claims = judge_sev_snp(report, chain, now=at(moment)).claims
     hardware = ("sev-snp-vlek", claims["csp_id"]) if claims["shared_host"] else ("sev-snp", claims["chip_id"])
-    inventory = Inventory(1, "00" * 32, {HardwareId(*hardware): Machine("m", "eu", "provider", "model", "owner")})
+    inventory = Inventory(
+        1, "00" * 32, {HardwareId(*hardware): InventoryMachine("m", "eu", "provider", "model", "owner")}
+    )
     values = SnpReferenceValues.parse(values_of(claims))
     verdict = judge_sev_snp(report, chain, now=at(moment), reference=values, inventory=inventory)
     assert verdict.ok, verdict.detail

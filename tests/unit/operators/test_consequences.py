@@ -15,8 +15,8 @@ from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, new_ceremony_id
-from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.joining.documents import MEMBERS, read_members
 from keyquorum_core.joining.register import Register
@@ -165,7 +165,7 @@ def test_an_order_to_destroy_names_what_is_lost(planner):
         epoch=1,
         suite="MLKEM768_X25519",
         created_at=roster.issued_at,
-        kind=Kind.DESTROY,
+        kind=CeremonyKind.DESTROY,
         certificate="ab" * 32,
         **about,
     )
@@ -231,7 +231,7 @@ def test_a_plan_says_that_custodians_of_release_0_4_cannot_read_new_reference_va
 
 
 def test_a_plan_expects_no_statement_of_the_custodians_that_it_replaces(planner, capsys):
-    away = Confirmation(Outcome.DECIDED, {"is-1": "unreachable"})
+    away = Confirmation(ChangeOutcome.DECIDED, {"is-1": "unreachable"})
     inbox = Mock(outcomes=lambda digests, **_: dict.fromkeys(digests, away))
     view = Mock(in_ledger={"policy": None}, base=lambda slot: Mock(title=slot), is_revoked=lambda _: False)
     view.register.roster = Mock(custodians=planner.roster.custodians)

@@ -8,9 +8,9 @@ import pytest
 from keyquorum_core.crypto.signing import PublicIdentity, keep_signatures
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.joining.documents import Document
-from keyquorum_core.joining.link import Link, pin_of
+from keyquorum_core.joining.link import BoardLink, pin_of
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.sponsor import sponsor_words
+from keyquorum_core.joining.sponsor import sponsor_phrase
 from keyquorum_core.joining.words import WORDS
 from tests.support.samples.signed_vectors import load
 
@@ -30,9 +30,9 @@ def test_the_formats_are_pinned():
     assert list(WORDS) == FILE["word_list"].split()
     assert len(set(WORDS)) == 256
     assert JoinRequest.parse(BYTES["request"]).words == FILE["words_of_request"]
-    assert sponsor_words(JoinRequest.parse(BYTES["request"]), FILE["roster_sha256"]) == FILE["words_with_roster"]
+    assert sponsor_phrase(JoinRequest.parse(BYTES["request"]), FILE["roster_sha256"]) == FILE["words_with_roster"]
     assert bytes(map(WORDS.index, FILE["words_of_request"].split())) == digest[:16]
-    assert Link.parse(FILE["link"]) == Link("127.0.0.1:7444", "demo", pin_of(b"certificate"), bytes(20))
+    assert BoardLink.parse(FILE["link"]) == BoardLink("127.0.0.1:7444", "demo", pin_of(b"certificate"), bytes(20))
     assert Document.peek(BYTES["members"]).body == {"worker gpu-1": digest.hex()}
     assert Document.peek(BYTES["refusal"]).body == {"refused": digest.hex(), "reason": "not ours"}
 
@@ -42,7 +42,7 @@ def test_every_typing_error_in_a_link_is_noticed():
     for at, right in enumerate(link):
         for typed in {"", "a", "2", ".", right * 2} - {right}:
             with pytest.raises(MalformedError, match="typing error"):
-                Link.parse(link[:at] + typed + link[at + 1 :])
+                BoardLink.parse(link[:at] + typed + link[at + 1 :])
 
 
 @pytest.mark.parametrize("half", [0, 1])

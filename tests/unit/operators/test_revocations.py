@@ -19,9 +19,9 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_core.job import manifest
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.revocations import REVOCATIONS, TARGETS, Revocations
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support.bed.clock import START, Clock
 from tests.support.bed.committee import found_committee
@@ -95,7 +95,7 @@ def committee(tmp_path: Path, clock: Clock) -> Iterator[Committee]:
 
 
 @pytest.fixture
-def node(committee: Committee) -> Node:
+def node(committee: Committee) -> CustodianNode:
     return committee.nodes["ch-1"]
 
 
@@ -125,14 +125,14 @@ def put(committee: Committee, version: int, document: dict[str, object], *, life
     partial.replace(target)
 
 
-def refused(node: Node, request: ReleaseRequest, check: str) -> KeyquorumError:
+def refused(node: CustodianNode, request: ReleaseRequest, check: str) -> KeyquorumError:
     with pytest.raises(KeyquorumError) as caught:
         node.gate.release(request)
     assert caught.value.details["check"] == check
     return caught.value
 
 
-def subject_of(target: str, committee: Committee, node: Node, leaf: Leaf) -> str:
+def subject_of(target: str, committee: Committee, node: CustodianNode, leaf: ReleaseEntry) -> str:
     return {
         "job": leaf.job_id,
         "owner": committee.owner.identity.public.fingerprint,
@@ -157,11 +157,11 @@ def subject_of(target: str, committee: Committee, node: Node, leaf: Leaf) -> str
     ],
 )
 def test_what_the_operators_revoked_gets_nothing_from_the_next_request_on_until_it_is_lifted(
-    committee: Committee, node: Node, worker: Worker, target: str, check: str
+    committee: Committee, node: CustodianNode, worker: Worker, target: str, check: str
 ) -> None:
     request = worker.request()
     node.gate.release(request)
-    subject = subject_of(target, committee, node, Leaf.parse(request.leaf))
+    subject = subject_of(target, committee, node, ReleaseEntry.parse(request.leaf))
     put(committee, 1, body(entry(target, subject, "seen elsewhere")))
     error = refused(node, worker.request(), check)
     if error.reason is not Reason.LEASE:  # the lease that it had was ended first
@@ -179,12 +179,12 @@ def test_what_the_operators_revoked_gets_nothing_from_the_next_request_on_until_
 
 @pytest.mark.parametrize("target", ["job", "worker", "hardware", "measurement"])
 def test_leases_of_what_was_revoked_end_without_a_request_and_for_good(
-    committee: Committee, node: Node, worker: Worker, target: str
+    committee: Committee, node: CustodianNode, worker: Worker, target: str
 ) -> None:
     request = worker.request()
     node.gate.release(request)
     assert node.leases.count(START) == 1
-    revoked = entry(target, subject_of(target, committee, node, Leaf.parse(request.leaf)))
+    revoked = entry(target, subject_of(target, committee, node, ReleaseEntry.parse(request.leaf)))
     put(committee, 1, body(revoked))
     node.withdrawn.current()
     put(committee, 2, body(lifted=(revoked,)))  # before the stored leases were looked at
@@ -198,7 +198,7 @@ def test_leases_of_what_was_revoked_end_without_a_request_and_for_good(
 
 
 def test_what_a_worker_showed_before_counts_before_its_lease_is_ended(
-    committee: Committee, node: Node, worker: Worker
+    committee: Committee, node: CustodianNode, worker: Worker
 ) -> None:
     """It moves to another image, which is not revoked, to keep the key."""
     node.gate.release(worker.request())
@@ -209,7 +209,7 @@ def test_what_a_worker_showed_before_counts_before_its_lease_is_ended(
 
 
 @pytest.mark.slow
-async def test_a_large_document_is_verified_beside_the_releases(committee: Committee, node: Node) -> None:
+async def test_a_large_document_is_verified_beside_the_releases(committee: Committee, node: CustodianNode) -> None:
     revoked = [entry("worker", f"{number:064x}") for number in range(1000)]
     document = sign_bulletin(bulletin("revocations", body(*revoked)), [committee.operator.identity])
     released = []
@@ -227,12 +227,14 @@ async def test_a_large_document_is_verified_beside_the_releases(committee: Commi
     assert refused(node, committee.owner_request(), "revocation").reason is Reason.REVOKED
 
 
-def test_an_owner_gets_nothing_either(committee: Committee, node: Node) -> None:
+def test_an_owner_gets_nothing_either(committee: Committee, node: CustodianNode) -> None:
     put(committee, 1, body(entry("owner", committee.owner.identity.public.fingerprint)))
     assert refused(node, committee.owner_request(), "revocation").reason is Reason.REVOKED
 
 
-def test_what_a_later_version_leaves_out_stays_revoked(committee: Committee, node: Node, worker: Worker) -> None:
+def test_what_a_later_version_leaves_out_stays_revoked(
+    committee: Committee, node: CustodianNode, worker: Worker
+) -> None:
     put(committee, 1, body(entry("hardware", HARDWARE)))
     refused(node, worker.request(), "recipient")
     put(committee, 2, body())
@@ -241,7 +243,9 @@ def test_what_a_later_version_leaves_out_stays_revoked(committee: Committee, nod
 
 
 @pytest.mark.slow
-def test_a_removed_file_and_a_restart_leave_it_revoked(committee: Committee, node: Node, worker: Worker) -> None:
+def test_a_removed_file_and_a_restart_leave_it_revoked(
+    committee: Committee, node: CustodianNode, worker: Worker
+) -> None:
     put(committee, 1, body(entry("hardware", HARDWARE)))
     refused(node, worker.request(), "recipient")
     (committee.directory("ch-1") / "bulletins" / "revocations.json").unlink()
@@ -252,7 +256,7 @@ def test_a_removed_file_and_a_restart_leave_it_revoked(committee: Committee, nod
 
 @pytest.mark.slow
 def test_an_expired_document_stops_every_release(
-    committee: Committee, node: Node, clock: Clock, worker: Worker
+    committee: Committee, node: CustodianNode, clock: Clock, worker: Worker
 ) -> None:
     put(committee, 1, body(entry("job", "a" * 26)), lifetime=60)
     node.gate.release(worker.request())
@@ -263,7 +267,7 @@ def test_an_expired_document_stops_every_release(
 
 @pytest.mark.slow
 def test_effects_cut_short_by_a_full_disk_are_made_up_for_after_a_restart(
-    committee: Committee, node: Node, worker: Worker, monkeypatch: pytest.MonkeyPatch
+    committee: Committee, node: CustodianNode, worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.gate.release(worker.request())
     put(committee, 1, body(entry("hardware", HARDWARE)))

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_coordinator.custodians.roster_reports import keep_report, kept_reports, reported_conflict
+from keyquorum_coordinator.custodians.roster_reports import keep_report, reported_conflict, retained_reports
 from keyquorum_core.errors import MalformedError, RefusedError
-from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.link import BoardLink
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.roster_reports import RosterReport, is_report
 from keyquorum_runtime.tls.certificates import self_signed
@@ -48,13 +48,13 @@ def test_the_signature_covers_every_field_and_needs_the_custodians_key():
 
 def test_the_board_keeps_the_newest_report_and_the_status_names_a_conflict(tmp_path):
     memory = JoiningStore(tmp_path)
-    memory.note(link=Link("127.0.0.1:7444", "demo", PIN, bytes(20)).encode().encode())
+    memory.note(link=BoardLink("127.0.0.1:7444", "demo", PIN, bytes(20)).encode().encode())
     with pytest.raises(RefusedError):
         keep_report(memory, [ROSTER], replace(REPORT, signature=b"false").encode())
     newest = REPORT.signed(TLS.key).encode()
     for item in (newest, replace(REPORT, version=2, roster="cd" * 32).signed(TLS.key).encode()):
         keep_report(memory, [ROSTER], item)
-    assert kept_reports(memory) == [newest]
+    assert retained_reports(memory) == [newest]
     assert reported_conflict(memory, ROSTER) == ""
 
     said = reported_conflict(memory, SimpleNamespace(version=3, digest="ef" * 32))

@@ -12,7 +12,7 @@ import pytest
 
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.evidence_type import AppraisedItem
-from keyquorum_core.attestation.inventory import INVENTORY, HardwareId, Machine
+from keyquorum_core.attestation.inventory import INVENTORY, HardwareId, InventoryMachine
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -20,11 +20,11 @@ from keyquorum_core.job import manifest
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.facts import WorkerFacts, custodian_entity
 from keyquorum_core.policy.lists import ControlledList, ListEntry
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.release.policy import worker_facts
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.node import CustodianNode, open_node
 from keyquorum_custodian.operator.policy_files import forget_time, leave_document
 from keyquorum_custodian.release.gate import ReleaseRequest
 from tests.support import policies
@@ -63,12 +63,12 @@ Install = Callable[..., None]
 
 
 @pytest.fixture
-def node(committee: Committee) -> Node:
+def node(committee: Committee) -> CustodianNode:
     return committee.open("ch-1")
 
 
 @pytest.fixture
-def install(committee: Committee, node: Node) -> Install:
+def install(committee: Committee, node: CustodianNode) -> Install:
     """Have ch-1 accept a bundle of the next version."""
 
     def accept(text: str, **changes: object) -> None:
@@ -79,7 +79,7 @@ def install(committee: Committee, node: Node) -> Install:
     return accept
 
 
-def version_of(node: Node, kind: str = "policy") -> int:
+def version_of(node: CustodianNode, kind: str = "policy") -> int:
     return next((each.version for name, each, _ in node.bulletins.states() if name == kind and each), 0)
 
 
@@ -89,7 +89,7 @@ def worker_request(committee: Committee) -> ReleaseRequest:
     return committee.worker_request(evidence, signed)
 
 
-def denied(node: Node, request: ReleaseRequest, reason: Reason = Reason.POLICY) -> KeyquorumError:
+def denied(node: CustodianNode, request: ReleaseRequest, reason: Reason = Reason.POLICY) -> KeyquorumError:
     """Refused by the check of the policy, and nothing recorded (G8)."""
     before = release_count(node.keystore)
     with pytest.raises(KeyquorumError) as caught:
@@ -103,12 +103,12 @@ def denied(node: Node, request: ReleaseRequest, reason: Reason = Reason.POLICY) 
 
 
 def test_a_release_is_recorded_with_the_policy_that_permitted_it(
-    committee: Committee, node: Node, install: Install
+    committee: Committee, node: CustodianNode, install: Install
 ) -> None:
     install(INTERNAL)
     for request in (committee.owner_request(), worker_request(committee)):
         node.gate.release(request)
-        record = release_record(node.keystore, Leaf.parse(request.leaf).hash())
+        record = release_record(node.keystore, ReleaseEntry.parse(request.leaf).hash())
         assert record is not None
         (_, accepted, _) = next(each for each in node.bulletins.states() if each[0] == "policy")
         assert accepted is not None
@@ -116,7 +116,9 @@ def test_a_release_is_recorded_with_the_policy_that_permitted_it(
         assert len(record.decision_sha256) == 64
 
 
-def test_a_denial_names_policy_condition_field_and_value(committee: Committee, node: Node, install: Install) -> None:
+def test_a_denial_names_policy_condition_field_and_value(
+    committee: Committee, node: CustodianNode, install: Install
+) -> None:
     install(INTERNAL + f'@id("place") forbid({TO_WORKER}) unless {{ ["IS", "NO"].contains(principal.region) }};')
     error = denied(node, worker_request(committee))
     assert "custodian ch-1 forbids it by policy place" in error.message
@@ -129,14 +131,14 @@ def test_a_denial_names_policy_condition_field_and_value(committee: Committee, n
     node.gate.release(committee.owner_request())  # the owner's own release is another question
 
 
-def test_an_owner_can_be_denied_too(committee: Committee, node: Node, install: Install) -> None:
+def test_an_owner_can_be_denied_too(committee: Committee, node: CustodianNode, install: Install) -> None:
     install(f'@id("w") permit({TO_WORKER});')
     assert denied(node, committee.owner_request()).details["field"] == "action"
     node.gate.release(worker_request(committee))
 
 
 def test_region_and_provider_are_the_inventorys_and_not_the_workers(
-    committee: Committee, node: Node, install: Install
+    committee: Committee, node: CustodianNode, install: Install
 ) -> None:
     install(INTERNAL + f'@id("p") forbid({TO_WORKER}) unless {{ principal.provider == "elsewhere" }};')
     error = denied(node, worker_request(committee))
@@ -145,7 +147,7 @@ def test_region_and_provider_are_the_inventorys_and_not_the_workers(
 
 
 def test_ceremonies_and_enrolments_are_asked_of_the_same_seat(
-    committee: Committee, node: Node, install: Install
+    committee: Committee, node: CustodianNode, install: Install
 ) -> None:
     install(
         INTERNAL + '@id("rotate") permit(principal, action == Action::"rotate", resource)'
@@ -167,7 +169,7 @@ def test_ceremonies_and_enrolments_are_asked_of_the_same_seat(
 
 def test_facts_of_a_worker_are_those_of_its_appraisal() -> None:
     """Each type's levels have its own name, chips come from the GPU evidence, and the rest is from the inventory."""
-    machine = Machine("rack-7", "eu-north-1", "acme", "DGX-H100", "acme-ltd")
+    machine = InventoryMachine("rack-7", "eu-north-1", "acme", "DGX-H100", "acme-ltd")
 
     def item(kind: str, product: str, tcb: dict[str, int], *ids: str) -> AppraisedItem:
         hardware = tuple(HardwareId(kind, each) for each in ids)
@@ -222,7 +224,7 @@ def test_without_a_policy_nothing_is_released(tmp_path: Path) -> None:
         committee.close()
 
 
-def test_a_file_replaced_while_it_runs_decides_the_next_request(committee: Committee, node: Node) -> None:
+def test_a_file_replaced_while_it_runs_decides_the_next_request(committee: Committee, node: CustodianNode) -> None:
     file = node.config.path(node.config.bulletins) / "policy.json"
     request = committee.owner_request()
     node.gate.release(request)
@@ -243,7 +245,7 @@ def test_a_file_replaced_while_it_runs_decides_the_next_request(committee: Commi
 
 
 def test_a_bundle_that_does_not_fit_the_schema_leaves_the_last_good_one(
-    committee: Committee, node: Node, install: Install, monkeypatch: pytest.MonkeyPatch
+    committee: Committee, node: CustodianNode, install: Install, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     install(INTERNAL)
     before = version_of(node)
@@ -285,7 +287,9 @@ def test_whose_signature_counts_is_the_custodians_own_configuration(tmp_path: Pa
         committee.close()
 
 
-def test_an_expired_bundle_permits_nothing(committee: Committee, node: Node, install: Install, clock: Clock) -> None:
+def test_an_expired_bundle_permits_nothing(
+    committee: Committee, node: CustodianNode, install: Install, clock: Clock
+) -> None:
     install(INTERNAL, seconds=700)
     request = committee.owner_request()
     node.gate.release(request)
@@ -298,7 +302,9 @@ def test_an_expired_bundle_permits_nothing(committee: Committee, node: Node, ins
 # -- lists -------------------------------------------------------------------------------------------------------------
 
 
-def test_lists_are_needed_current_and_read(committee: Committee, node: Node, install: Install, clock: Clock) -> None:
+def test_lists_are_needed_current_and_read(
+    committee: Committee, node: CustodianNode, install: Install, clock: Clock
+) -> None:
     install(INTERNAL + f'@id("sanctions") forbid({TO_WORKER}) when {{ context.sanctions.region }};')
     error = denied(node, worker_request(committee))
     assert error.details["field"] == "context.sanctions"
@@ -313,7 +319,7 @@ def test_lists_are_needed_current_and_read(committee: Committee, node: Node, ins
     publish(1, ListEntry("region", "NO"))
     request = worker_request(committee)
     node.gate.release(request)
-    first = release_record(node.keystore, Leaf.parse(request.leaf).hash())
+    first = release_record(node.keystore, ReleaseEntry.parse(request.leaf).hash())
     publish(2, ListEntry("region", "CH"))
     assert denied(node, worker_request(committee)).details["policies"] == "sanctions"
     publish(3, ListEntry("region", "CH", ("5A*",)))
@@ -331,7 +337,7 @@ def test_lists_are_needed_current_and_read(committee: Committee, node: Node, ins
 
 
 def test_a_clock_set_back_brings_nothing_expired_back(
-    committee: Committee, node: Node, install: Install, clock: Clock
+    committee: Committee, node: CustodianNode, install: Install, clock: Clock
 ) -> None:
     install(INTERNAL)
     node.gate.release(committee.owner_request())

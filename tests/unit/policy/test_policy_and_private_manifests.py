@@ -6,7 +6,7 @@ import pytest
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.facts import DataFacts, QuorumFacts
-from keyquorum_core.policy.seat import PolicySeat, SteadyTime
+from keyquorum_core.policy.seat import PolicyDecisionPoint, SteadyTime
 from tests.support import policies as p
 
 OPEN = '@id("all") permit(principal, action, resource);'
@@ -17,7 +17,7 @@ FOR_MEDICAL = RULE.format('resource.classification == "medical" &&')
 def seat_with(text):
     engine = p.engine(OPEN + text)
     documents = SimpleNamespace(engine=lambda: engine)
-    return PolicySeat(p.CUSTODIAN, QuorumFacts(3, 2), documents, SteadyTime(lambda: p.NOW), how_to_install="")
+    return PolicyDecisionPoint(p.CUSTODIAN, QuorumFacts(3, 2), documents, SteadyTime(lambda: p.NOW), how_to_install="")
 
 
 @pytest.mark.parametrize(("text", "reads"), [("", set()), (FOR_MEDICAL, {"medical"}), (RULE.format(""), {"*"})])

@@ -13,7 +13,7 @@ from keyquorum_core.offline.policy.controls_table import table
 from keyquorum_core.offline.policy.scenarios import read_scenarios, run
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.policy.bundle import PolicyBundle, policy_kind
-from keyquorum_core.policy.facts import Seat
+from keyquorum_core.policy.facts import DecidingRole
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.schema import SCHEMA_TEXT, schema
@@ -171,7 +171,7 @@ def test_a_bundle_for_another_seat_is_refused() -> None:
             ours.read(other)
         assert (caught.value.reason, caught.value.expected) == (Reason.POLICY, "custodian ch-1")
     with pytest.raises(RefusedError):
-        policy_kind(Seat("coordinator")).read(bulletin("custodian", "ch-1"))
+        policy_kind(DecidingRole("coordinator")).read(bulletin("custodian", "ch-1"))
 
 
 # -- lists -------------------------------------------------------------------------------------------------------------

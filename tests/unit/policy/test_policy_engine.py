@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from keyquorum_core.encoding.transcript import transcript, u64be
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.policy.engine import PolicyEngine
-from keyquorum_core.policy.facts import JobFacts, Request, owner_entity
+from keyquorum_core.policy.facts import JobFacts, PolicyRequest, owner_entity
 from keyquorum_core.policy.kinds import Readings
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.policy.policies import load_policies
@@ -148,14 +148,14 @@ def test_a_job_without_a_classification_is_no_request() -> None:
 
 def test_a_principal_that_the_action_does_not_know_is_no_request() -> None:
     with pytest.raises(KeyquorumError) as caught:
-        Request("rotate", owner_entity("alice"), p.job().entity, {})
+        PolicyRequest("rotate", owner_entity("alice"), p.job().entity, {})
     assert caught.value.reason is Reason.POLICY
 
 
 # -- every form of request fits the schema, and every shortcut agrees with Cedar ---------------------------------------
 
 
-def every_request() -> list[Request]:
+def every_request() -> list[PolicyRequest]:
     here = p.situation()
     enrolled = p.worker().entity
     from keyquorum_core.policy.facts import DataFacts, cluster_entity, custodian_entity, key_entity
@@ -282,7 +282,7 @@ VARIED: dict[str, list[Any]] = {
 }
 
 
-def request_of(values: dict[str, Any]) -> Request:
+def request_of(values: dict[str, Any]) -> PolicyRequest:
     job = {
         "now": values["now"],
         "owner": values["owner"],
@@ -301,7 +301,7 @@ def request_of(values: dict[str, Any]) -> Request:
 
 
 @st.composite
-def alike(draw: st.DrawFn) -> list[Request]:
+def alike(draw: st.DrawFn) -> list[PolicyRequest]:
     """Requests that differ from one in one thing each."""
     base = {name: draw(st.sampled_from(values)) for name, values in VARIED.items()}
     out = [request_of(base)]
@@ -338,14 +338,14 @@ def test_what_is_remembered_tells_apart_whatever_a_condition_can(condition: str,
 @pytest.mark.slow
 @given(policy_texts(), alike())
 @settings(max_examples=150, deadline=None)
-def test_slices_and_memory_never_change_a_decision(texts: list[str], asked: list[Request]) -> None:
+def test_slices_and_memory_never_change_a_decision(texts: list[str], asked: list[PolicyRequest]) -> None:
     agrees_with_cedar(p.engine("\n".join(texts)), asked)
 
 
 @pytest.mark.slow
 @given(policy_texts(), requests, st.randoms(use_true_random=False))
 @settings(max_examples=100, deadline=None)
-def test_the_order_of_policies_decides_nothing(texts: list[str], request: Request, random: Any) -> None:
+def test_the_order_of_policies_decides_nothing(texts: list[str], request: PolicyRequest, random: Any) -> None:
     shuffled = list(texts)
     random.shuffle(shuffled)
     one, other = p.engine("\n".join(texts)).decide(request), p.engine("\n".join(shuffled)).decide(request)
@@ -363,7 +363,7 @@ def test_the_order_of_policies_decides_nothing(texts: list[str], request: Reques
 @given(policy_texts(), policy_texts(), requests)
 @settings(max_examples=100, deadline=None)
 def test_a_further_forbid_never_turns_a_denial_into_a_permit(
-    texts: list[str], more: list[str], request: Request
+    texts: list[str], more: list[str], request: PolicyRequest
 ) -> None:
     forbids = [text.replace('@id("p', '@id("more') for text in more if ") forbid(" in text]
     before = p.engine("\n".join(texts)).decide(request)

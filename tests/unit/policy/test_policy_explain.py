@@ -8,7 +8,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.offline.policy.analyze import classifications_of, dead_policies, unreleasable
 from keyquorum_core.policy.engine import PolicyEngine
 from keyquorum_core.policy.explain import explain, refusal
-from keyquorum_core.policy.facts import Request
+from keyquorum_core.policy.facts import PolicyRequest
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.syntax import render
 from keyquorum_core.quorum import Custodian, Quorum
@@ -25,7 +25,7 @@ POLICIES = (
 )
 
 
-def said(engine: PolicyEngine, request: Request) -> dict[str, str]:
+def said(engine: PolicyEngine, request: PolicyRequest) -> dict[str, str]:
     error = refusal(p.CUSTODIAN, engine.policies, request, engine.decide(request))
     assert error.reason is Reason.POLICY
     return {"message": error.message, "expected": error.expected, "actual": error.actual, **error.details}

@@ -13,7 +13,7 @@ from keyquorum_core.encoding.transcript import transcript, u64be
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.engine import PolicyEngine
-from keyquorum_core.policy.facts import Entity, Request
+from keyquorum_core.policy.facts import Entity, PolicyRequest
 from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.policy.policies import load_policies
 from scripts.vectors.cluster import make_policy_vectors
@@ -52,7 +52,7 @@ def decide(vector: dict[str, Any]) -> None:
     )
     action, principal, resource, context, *salt = json.loads(vector["request"])
     entities = [Entity(kind, name, plain(attrs), tags) for kind, name, attrs, tags in (principal, resource)]
-    request = Request(action, entities[0], entities[1], plain(context), *salt)
+    request = PolicyRequest(action, entities[0], entities[1], plain(context), *salt)
     assert request.text() == vector["request"]
     found = engine.decide(request)
     assert (found.outcome, list(found.policies), list(found.failed)) == (

@@ -14,7 +14,7 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.policy.spelling import denied_by_list, ineffective
 from keyquorum_core.revocations import Revocations, ineffective_revocations
-from keyquorum_core.subjects import Known, find
+from keyquorum_core.subjects import KnownSubject, find
 from tests.support.ceremonies import refused
 
 OPERATOR = Identity.generate()
@@ -144,7 +144,7 @@ def test_a_revocation_is_signed_as_custodians_compare_it(target, written, subjec
 
 
 def test_a_providers_name_is_found_in_the_inventorys_case():
-    assert find(typed("hardware", "sev-snp-vlek:acme"), [Known("sev-snp-vlek:ACME")]) == ("sev-snp-vlek:ACME",)
+    assert find(typed("hardware", "sev-snp-vlek:acme"), [KnownSubject("sev-snp-vlek:ACME")]) == ("sev-snp-vlek:ACME",)
 
 
 def test_a_revocation_that_can_never_match_is_refused_or_reported():

@@ -21,10 +21,10 @@ CALLERS = ("client/keyquorum", "gpu_worker/keyquorum_gpu_worker", "runtime/keyqu
 SOURCES = [path for folder in CALLERS for path in (ROOT / folder).rglob("*.py")]
 
 HEAD = """
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2
 from keyquorum_runtime.rpc.claimed import hint, ignored, part, shown, to_verify
@@ -110,7 +110,7 @@ def test_a_function_that_calls_a_stub_directly_marks_the_answer(functions):
 
     direct = {name for name, called in functions.items() if any(map(is_rpc, called))}
     assert "runtime/keyquorum_runtime/caller/transfer.py: _send" in direct
-    assert [name for name in direct if "as_claimed" not in _names(functions[name])] == []
+    assert [name for name in direct if "as_unverified" not in _names(functions[name])] == []
 
 
 def test_no_function_that_signs_or_encrypts_takes_an_unverified_way_out(functions):

@@ -23,7 +23,7 @@ import yaml
 from examples.basket_option import main as basket_option
 from examples.h2_vqe import main as h2_vqe
 from keyquorum_core.job.bundle import read_bundle, write_bundle
-from tests.support.samples.admission import Seat, ask, completed, review, rules
+from tests.support.samples.admission import Webhook, ask, completed, review, rules
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 NAMES = ["basket_option", "h2_vqe"]
@@ -186,5 +186,5 @@ def test_the_kubernetes_job_gets_a_worker_for_its_job_and_fits_the_schema(file):
     text = (EXAMPLES / "schedulers" / file).read_text().replace("JOB_ID", "a" * 26).replace("NODES", "4")
     job = completed(yaml.safe_load(text))
     assert job["spec"]["template"]["spec"]["containers"][0]["args"][-1] == "a" * 26
-    assert not rules(ask(Seat.VALIDATE, review(job)))
+    assert not rules(ask(Webhook.VALIDATE, review(job)))
     kubernetes_validate.validate(job, "1.30", strict=True)

@@ -12,8 +12,8 @@ import sys
 
 import pytest
 
-from keyquorum_coordinator.metrics import Metrics as CoordinatorMetrics
-from keyquorum_custodian.metrics import Metrics as CustodianMetrics
+from keyquorum_coordinator.metrics import CoordinatorMetrics
+from keyquorum_custodian.metrics import CustodianMetrics
 from scripts.reference import api, metrics
 from scripts.reference.markdown import ROOT
 from tests.support.tutorials import page as pages

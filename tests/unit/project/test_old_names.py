@@ -19,7 +19,7 @@ GONE_MODULES = {
     "keyquorum_protos.wire.help_texts": "it adjusted Typer's help, which no command shows any more",
 }
 GONE_NAMES = {
-    "keyquorum.jobs.queue.require_priority": "`require_kept` checks all that a coordinator must keep of a job",
+    "keyquorum.jobs.queue.require_priority": "`require_retained` checks all that a coordinator must keep of a job",
     "keyquorum_coordinator.jobs.uncommitted.idle_since": "a part of one query",
     "keyquorum_admission.agent.add_agent": "a step of `mutate`, with other arguments now",
     "keyquorum_core.attestation.appraisal.SUPPORTED_TYPES": "`evidence_types` lists the types without loading them",

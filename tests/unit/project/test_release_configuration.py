@@ -13,7 +13,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from keyquorum.admin.collateral.folder import Folder
+from keyquorum.admin.collateral.folder import CollateralFolder
 from keyquorum.admin.inbox.declaration import read_declaration
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.jobs.services.folder import read_service
@@ -293,7 +293,7 @@ def test_agent_toml(tmp_path: Path) -> None:
 def test_collateral_toml(tmp_path: Path) -> None:
     (tmp_path / "collateral.toml").write_text(COLLATERAL)
     (tmp_path / "signer.json").touch()
-    assert Folder(tmp_path).addresses["amd"] == "https://mirror.example/a"
+    assert CollateralFolder(tmp_path).addresses["amd"] == "https://mirror.example/a"
 
 
 def test_cluster_yaml() -> None:

@@ -15,7 +15,7 @@ import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from keyquorum.admin.collateral.folder import Folder
+from keyquorum.admin.collateral.folder import CollateralFolder
 from keyquorum.admin.inbox.declaration import read_declaration
 from keyquorum.cluster.files.documents import load_document
 from keyquorum.cluster.profile import load_profile
@@ -47,7 +47,7 @@ PARSERS = {
     "agent.toml": lambda file: parse_settings(file.read_bytes(), file.parent),
     "profile.toml": load_profile,
     "gateway.toml": lambda file: gateway.parse_config(file.read_bytes()),
-    "collateral.toml": lambda file: Folder(file.parent),
+    "collateral.toml": lambda file: CollateralFolder(file.parent),
     "admission.toml": admission.load_config,
     "controls.yaml": lambda file: read_controls(load_document(file.read_bytes(), file.name)),
     "pipeline.toml": load_pipeline,

@@ -11,11 +11,11 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.recovery.answer import Answer
+from keyquorum_core.recovery.answer import RecoveryAnswer
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.file import MAX_ITEMS, pack, unpack
 from keyquorum_core.recovery.items import NamedKey, SealedKey, decode_item
-from keyquorum_core.recovery.request import Request
+from keyquorum_core.recovery.request import RecoveryRequest
 from scripts.vectors.vector_files import VECTORS, b64
 
 FILE = json.loads((VECTORS / "recovery.json").read_text())
@@ -25,8 +25,8 @@ ONE_TIME_KEY = RecipientKey.from_seed_bytes(base64.b64decode(FILE["one_time_key"
 
 
 def keys_of(name, count=None):
-    request = Request.open(REQUEST)
-    answers = [Answer(base64.b64decode(answer), request) for answer in BY_NAME[name]["answers"][:count]]
+    request = RecoveryRequest.open(REQUEST)
+    answers = [RecoveryAnswer(base64.b64decode(answer), request) for answer in BY_NAME[name]["answers"][:count]]
     return request, Keys(request, ONE_TIME_KEY, answers)
 
 
@@ -48,7 +48,7 @@ def run(vector):
     file = REQUEST
     if isinstance(edit := vector["file"], dict):
         file = file[: edit["at"]] + base64.b64decode(edit["insert"]) + file[edit["at"] + edit["remove"] :]
-    assert Request.open(file).cover.digest == vector["digest"]
+    assert RecoveryRequest.open(file).cover.digest == vector["digest"]
 
 
 @pytest.mark.parametrize("name", BY_NAME)
@@ -67,7 +67,7 @@ def test_the_signed_bytes_are_pinned():
     assert items[1].startswith(
         b's{"classification":"research","epoch":2,"export_control":"","key_id":"demo","name":"billing","slot":"'
     )
-    cover = Request.open(REQUEST).cover
+    cover = RecoveryRequest.open(REQUEST).cover
     payload = (
         f'{{"items_sha256":"{H("keyquorum/v1/recovery-items", *items).hex()}","owner":"alice",'
         f'"owner_hpke":"{b64(ONE_TIME_KEY.public)}","owner_identity":"{b64(cover.owner_identity.to_bytes())}"}}'
@@ -106,7 +106,7 @@ def test_no_item_names_the_sealing_key_or_a_job_by_a_purpose(purpose):
 
 
 def test_the_admin_must_hear_the_digest_and_is_not_shown_it():
-    cover = Request.open(REQUEST).cover
+    cover = RecoveryRequest.open(REQUEST).cover
     cover.require_spoken(cover.spoken.upper())
     for heard in ("", cover.spoken[:-1], "0" * 32, "ä\ud800"):
         with pytest.raises(KeyquorumError, match="DIGEST") as refusal:

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from keyquorum_coordinator.health.probe import Probe
-from keyquorum_coordinator.jobs.dispatching.workers import Workers
+from keyquorum_coordinator.health.probe import StorageProbe
+from keyquorum_coordinator.jobs.dispatching.workers import WorkerRegistry
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_runtime.outlook.findings import (
@@ -29,7 +29,7 @@ async def test_a_probe_reports_each_change_once_and_reuses_a_fresh_result():
         if (error := outcomes.pop(0)) is not None:
             raise error
 
-    probe = Probe("the store", check, lambda: changes.append(probe.problem))
+    probe = StorageProbe("the store", check, lambda: changes.append(probe.problem))
     await asyncio.gather(probe.refresh(), probe.refresh())
     await probe.refresh(60)
     assert len(outcomes) == 3
@@ -76,7 +76,7 @@ def test_the_first_line_names_the_cause_and_not_its_consequences():
 
 def test_workers_are_an_obstacle_only_if_all_keep_failing_or_lack_collateral():
     now = [1000.0]
-    workers, error = Workers(lambda: now[0]), UnavailableError(Reason.EXPIRED, "the list is too old")
+    workers, error = WorkerRegistry(lambda: now[0]), UnavailableError(Reason.EXPIRED, "the list is too old")
     assert workers.obstacle(()) == ""
     assert workers.obstacle({"gpu-2"}) == "gpu-2: it lacks the vendors' collateral"
     workers.blame("gpu-1", error)

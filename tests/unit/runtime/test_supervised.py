@@ -77,7 +77,7 @@ def test_only_a_wrong_pin_gets_a_mark(tmp_path, monkeypatch, answer):
         with token_session._failures("the token"):
             raise getattr(exceptions, answer)
 
-    monkeypatch.setattr(unattended.Token, "open", log_in)
+    monkeypatch.setattr(unattended.Pkcs11Token, "open", log_in)
     config = SimpleNamespace(pkcs11_module="module.so", directory=tmp_path / "custodian")
     with pytest.raises(RefusedError):
         unattended.token_wrapping(config, "pkcs11", "vault", "123456")

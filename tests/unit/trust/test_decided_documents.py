@@ -12,8 +12,8 @@ from keyquorum_core.collateral.bundle import SIGNER
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_custodian.decide.collateral import decided_appointment
-from keyquorum_custodian.release.revocations import Withdrawn
+from keyquorum_custodian.decide.collateral import committed_appointment
+from keyquorum_custodian.release.revocations import CustodianRevocations
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
 from tests.support.logs.documents import cluster
@@ -65,10 +65,10 @@ def test_each_appointment_of_a_collateral_signer_counts_only_when_it_is_decided(
     for _ in range(2):
         body = json.loads(PublicKeys("fetcher", "operator", Identity.generate().public, b"-").to_bytes())
         cluster.enter(last := cluster.change(SIGNER.name, body, after=last), decided=False)
-        error = refused(Reason.LEDGER_UNWITNESSED, decided_appointment, cluster.node.sources.views())
+        error = refused(Reason.LEDGER_UNWITNESSED, committed_appointment, cluster.node.sources.views())
         assert error.message == "the appointment of the collateral signer is not committed yet"
         cluster.decide()
-        assert decided_appointment(cluster.node.sources.views()).digest == peek_bulletin(last).digest
+        assert committed_appointment(cluster.node.sources.views()).digest == peek_bulletin(last).digest
 
 
 @pytest.mark.parametrize("version", [5, 9])
@@ -110,5 +110,5 @@ def test_a_custodian_that_may_lack_revocations_vouches_for_no_signer(cluster):
 
     node, alice = cluster.node, cluster.committee.owner.identity.public.fingerprint
     node.withdrawn.require_signer(alice)
-    unsure = Withdrawn(node.sources, node.bulletins, node.leases, node.keystore, require_known)
+    unsure = CustodianRevocations(node.sources, node.bulletins, node.leases, node.keystore, require_known)
     assert refused(Reason.STALE, unsure.require_signer, alice).message == "some revocations may be missing"

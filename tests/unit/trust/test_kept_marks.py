@@ -6,13 +6,13 @@ import pytest
 
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
+from keyquorum_core.changes.transfers import CompletedTransfer, OwnerTransfer, retired, transferred
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import NOTHING
-from keyquorum_custodian.decide.owners.control import Control
-from keyquorum_custodian.decide.owners.vouching import Vouching
+from keyquorum_custodian.decide.owners.control import NameControl
+from keyquorum_custodian.decide.owners.vouching import TransferVouching
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.trust.owners import Owners, add_owner
 from tests.support.ceremonies import refused
@@ -31,7 +31,7 @@ def owners_in(folder, **identities):
 
 
 def transfer_marks(giver, heir_name, heir):
-    step = Step("hospital", heir_name, heir.fingerprint, True)
+    step = CompletedTransfer("hospital", heir_name, heir.fingerprint, True)
     return {transferred("hospital"): giver.fingerprint, retired(giver.fingerprint): str(step)}
 
 
@@ -46,8 +46,8 @@ def ledger(decided, kept):
 def test_a_kept_mark_does_not_give_a_name_back_to_a_chain_that_the_log_has_displaced(tmp_path, keys):
     owners = owners_in(tmp_path, bob=keys.bob, carol=keys.carol)
     decided = transfer_marks(keys.first, "bob", keys.bob) | transfer_marks(keys.second, "carol", keys.carol)
-    assert Control(owners, ledger(decided, {})).identity("hospital") == keys.carol
-    control = Control(owners, ledger(decided, {transferred("hospital"): keys.first.fingerprint}))
+    assert NameControl(owners, ledger(decided, {})).identity("hospital") == keys.carol
+    control = NameControl(owners, ledger(decided, {transferred("hospital"): keys.first.fingerprint}))
     error = refused(Reason.UNKNOWN_OWNER, control.identity, "hospital")
     assert {error.expected, error.actual} == {keys.bob.fingerprint[:16], keys.carol.fingerprint[:16]}
 
@@ -55,11 +55,11 @@ def test_a_kept_mark_does_not_give_a_name_back_to_a_chain_that_the_log_has_displ
 def test_operators_cannot_take_a_name_from_an_heir_that_only_a_lost_log_has(tmp_path, keys):
     """In the log, the name belongs to bob, who is gone."""
     owners, decided = owners_in(tmp_path, hospital=keys.carol), transfer_marks(keys.first, "bob", keys.bob)
-    order = Transfer("hospital", keys.bob, "dora", "ef" * 32, True)
-    Vouching(Control(owners, ledger(decided, {})), None, None).require_no_third(order)
-    control = Control(owners, ledger(decided, transfer_marks(keys.second, "hospital", keys.carol)))
+    order = OwnerTransfer("hospital", keys.bob, "dora", "ef" * 32, True)
+    TransferVouching(NameControl(owners, ledger(decided, {})), None, None).require_no_third(order)
+    control = NameControl(owners, ledger(decided, transfer_marks(keys.second, "hospital", keys.carol)))
     assert (
-        refused(Reason.UNKNOWN_OWNER, Vouching(control, None, None).require_no_third, order).message
+        refused(Reason.UNKNOWN_OWNER, TransferVouching(control, None, None).require_no_third, order).message
         == "hospital has another identity"
     )
 
@@ -71,5 +71,5 @@ def test_a_kept_step_gives_the_heir_nothing_of_an_earlier_identity(tmp_path, key
     def inherits(names):
         names.require_owner("hospital", keys.first, NOTHING)
 
-    Control(owners, ledger(present | step, {})).require(inherits)
-    refused(Reason.LEDGER_UNWITNESSED, Control(owners, ledger(present, step)).require, inherits)
+    NameControl(owners, ledger(present | step, {})).require(inherits)
+    refused(Reason.LEDGER_UNWITNESSED, NameControl(owners, ledger(present, step)).require, inherits)

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.changes.delegations import DECRYPT, ENCRYPT
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
@@ -27,7 +27,9 @@ __all__ = ["own", "scene", "template"]
 
 @pytest.mark.parametrize("by_operators", [False, True])
 def test_a_custodian_vouches_for_no_transfer_of_a_name_that_another_identity_has(scene, by_operators):
-    real = Transfer("hospital", scene.hospital.identity.public, "bob", scene.bob.identity.public.fingerprint, False)
+    real = OwnerTransfer(
+        "hospital", scene.hospital.identity.public, "bob", scene.bob.identity.public.fingerprint, False
+    )
     real = replace(real, by_operators=by_operators)
     scene.node.vouching.require_credible(real)
     false = replace(real, identity=Identity.generate().public)

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.ceremony.plan import PLAN_LIFETIME
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.crypto.hpke import Suite
@@ -42,7 +42,7 @@ def test_an_erasure_must_name_the_suite_of_its_epoch(committee):
 def test_an_old_plan_is_refused_before_its_key_is_looked_up(committee):
     """Otherwise the answer would call this custodian stale, and ask for a repair."""
     created_at = committee.clock.now - PLAN_LIFETIME - 1
-    plan = committee.plan("key-2", 2, kind=Kind.ROTATE, certificate=DIGEST, created_at=created_at)
+    plan = committee.plan("key-2", 2, kind=CeremonyKind.ROTATE, certificate=DIGEST, created_at=created_at)
     error = refused(Reason.STALE, committee.nodes["ch-1"].ceremonies.propose, order(committee, plan))
     assert error.message == "the date of the ceremony plan is too far from this custodian's clock"
 
@@ -70,7 +70,7 @@ def test_a_custodian_that_is_cut_off_from_the_ledger_begins_no_further_step_of_a
     committee.clock.now += 2 * DAY
 
     def begin():
-        at_once(steps._check_step(steps._seat.row(rotation.id), Step.SHARE, b""))
+        at_once(steps._check_step(steps._seat.row(rotation.id), CeremonyStep.SHARE, b""))
 
     assert isinstance(refused(Reason.LEDGER_UNWITNESSED, begin), UnavailableError)
     vouch(committee)

@@ -12,7 +12,7 @@ from keyquorum_core.attestation.azure.hcl import parse_hcl
 from keyquorum_core.attestation.azure.reference import AzureReferenceValues
 from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.attestation.nitro.verify import verify as verify_nitro
-from keyquorum_core.attestation.services import Service, check_tokens
+from keyquorum_core.attestation.services import AttestationService, check_tokens
 from keyquorum_core.errors import Reason
 from tests.support import vendor
 from tests.support.machines.soft_tpm import SoftKey, soft_key
@@ -149,7 +149,7 @@ def test_a_nitro_document_verifies_only_with_its_root_and_in_its_time(changes, r
 
 def check(*tokens, kind="sev-snp"):
     reports = {kind: (BINDING.report_data.hex(), vendor.MEASUREMENT.hex())}
-    return check_tokens([Service.parse(service_json())], json.dumps(tokens).encode(), reports, NOW)
+    return check_tokens([AttestationService.parse(service_json())], json.dumps(tokens).encode(), reports, NOW)
 
 
 WRONG_TOKENS = {
@@ -197,4 +197,4 @@ def test_evidence_for_which_there_is_no_service_is_refused():
 )
 def test_a_service_with_one_wrong_setting_does_not_load(changes, words):
     with refusal(Reason.MALFORMED, words):
-        Service.parse(service_json(**changes()))
+        AttestationService.parse(service_json(**changes()))

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import ocsp
 
 from keyquorum_core.attestation.nvidia.appraisal import AppraisedGpus, appraise
-from keyquorum_core.attestation.nvidia.certificates import Certificate, verify_device
+from keyquorum_core.attestation.nvidia.certificates import NvidiaCertificate, verify_device
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence, NvidiaSettings, ShownGpu
 from keyquorum_core.attestation.nvidia.ocsp import looks_like_ocsp, verify_revocation
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
@@ -264,7 +264,7 @@ def test_reference_values_with_nvidias_roots_load() -> None:
 # Revocation
 
 
-def chain() -> tuple[Certificate, ...]:
+def chain() -> tuple[NvidiaCertificate, ...]:
     return verify_device(gpu(0).chain.ders, {gpu(0).chain.root}).chain
 
 

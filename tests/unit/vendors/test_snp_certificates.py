@@ -12,13 +12,13 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
-from keyquorum_core.attestation.sev_snp.certificates import AMD_ARC, Endorsement, verify_endorsements
+from keyquorum_core.attestation.sev_snp.certificates import AMD_ARC, ChipEndorsement, verify_endorsements
 from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.errors import Reason, RefusedError
 from tests.support.vendor import CREATED_AT, development_chip, development_vendor
 
 
-def chain_of(*endorsements: bytes) -> Endorsement:
+def chain_of(*endorsements: bytes) -> ChipEndorsement:
     return verify_endorsements(endorsements, [development_vendor().root])
 
 

@@ -5,7 +5,7 @@ import pytest
 from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.identities import SHARED_HOST, identities_in
-from keyquorum_core.attestation.naming import Claimed
+from keyquorum_core.attestation.naming import UnverifiedEvidence
 from keyquorum_core.attestation.sev_snp.verify import verify
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.offline.verdicts.verdict import judge_sev_snp
@@ -60,7 +60,8 @@ def test_a_shared_host_needs_its_provider_and_region_in_the_inventory():
             current_nonces={window: bytes(32)},
         )
         assert all(
-            Claimed(EvidenceDocument.parse(document)).hardware(each.kind, each.id) for each in appraisal.hardware
+            UnverifiedEvidence(EvidenceDocument.parse(document)).hardware(each.kind, each.id)
+            for each in appraisal.hardware
         )
         return worker_facts(appraisal)
 

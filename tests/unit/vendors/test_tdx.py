@@ -50,7 +50,7 @@ def refused(reason: Reason, call: Callable[[], object]) -> KeyquorumError:
 
 def verify(
     quote: bytes | None = None, collateral: bytes | None = None, *, vendor: IntelVendor | None = None, now: int = NOW
-) -> tdx.VerifiedQuote:
+) -> tdx.VerifiedTdxQuote:
     vendor = vendor or intel_vendor()
     return tdx.verify(
         vendor.quote() if quote is None else quote,

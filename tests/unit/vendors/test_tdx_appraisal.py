@@ -66,14 +66,14 @@ def refused(reason: Reason, call: Callable[[], object]) -> KeyquorumError:
     return caught.value
 
 
-def verified(collateral: dict[str, Any] | None = None, **quote: Any) -> verify.VerifiedQuote:
+def verified(collateral: dict[str, Any] | None = None, **quote: Any) -> verify.VerifiedTdxQuote:
     vendor = intel_vendor()
     document = vendor.collateral(**collateral) if collateral else good_collateral()
     return verify.verify(vendor.quote(**quote), document, pinned_roots={vendor.fingerprint}, now=NOW)
 
 
 def accept(
-    quote: verify.VerifiedQuote | None = None, *, now: int = NOW, data: bytes = DATA, **changes: object
+    quote: verify.VerifiedTdxQuote | None = None, *, now: int = NOW, data: bytes = DATA, **changes: object
 ) -> AppraisedQuote:
     reference = TdxReferenceValues.parse(values(**changes))
     return appraise(quote or verified(), reference, expected_report_data=data, now=now)

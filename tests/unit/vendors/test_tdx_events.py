@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.attestation.tdx import event_log as events
-from keyquorum_core.attestation.tdx.quote import Quote, parse_quote
+from keyquorum_core.attestation.tdx.quote import TdxQuote, parse_quote
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.vendors.intel_vendor import intel_vendor
 
@@ -45,7 +45,7 @@ LOG = first() + b"".join(
 )
 
 
-def quote_of(log: bytes) -> Quote:
+def quote_of(log: bytes) -> TdxQuote:
     return replace(parse_quote(intel_vendor().quote()), rtmrs=events.replay(events.parse_event_log(log)))
 
 

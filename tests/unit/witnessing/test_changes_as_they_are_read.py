@@ -34,7 +34,9 @@ def announce_transfer(committee):
     """Only a quorum cosigns it, which does not decide it. Returns its digest."""
     giver = committee.owner
     heir = replace(giver, name="bob", identity=Identity.generate())
-    value = transfers.Transfer(giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint, False)
+    value = transfers.OwnerTransfer(
+        giver.name, giver.identity.public, heir.name, heir.identity.public.fingerprint, False
+    )
     content = sign_bulletin(value.change(committee.roster, committee.clock.now, ""), [giver.identity])
     enter(committee, content, acceptance(committee, heir, content), names=[ME], cosigners=(ME, "is-1"))
     return name_of(content).digest

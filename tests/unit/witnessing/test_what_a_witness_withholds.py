@@ -6,7 +6,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.log_keys import origin_digest
 from keyquorum_core.ledger.merkle import MAX_PROOF, leaf_hash
 from keyquorum_custodian.decide.release.request import NOWHERE, Inclusion
-from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_custodian.ledger.reader import EntryReader
 from keyquorum_custodian.ledger.store import LedgerStore, ScratchLedgerStore
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Tail
@@ -26,7 +26,7 @@ def scene(tmp_path):
 
 @pytest.fixture
 def reader(scene):
-    return Reader(scene.keystore, scene.witness, "ab" * 32, scene.clock)
+    return EntryReader(scene.keystore, scene.witness, "ab" * 32, scene.clock)
 
 
 @pytest.fixture

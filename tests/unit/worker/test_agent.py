@@ -8,14 +8,14 @@ import pytest
 import yaml
 
 from keyquorum.jobs.services.folder import read_service
-from keyquorum_admission.review import Seat
+from keyquorum_admission.review import Webhook
 from keyquorum_core.attestation.registers import measurements
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.service import Service
-from keyquorum_gpu_worker.agent.folder import Folder
+from keyquorum_gpu_worker.agent.folder import ServiceFolder
 from keyquorum_gpu_worker.agent.http_interface import SecretServer
 from keyquorum_gpu_worker.agent.session import AgentSession
-from keyquorum_gpu_worker.agent.settings import Settings, parse_settings
+from keyquorum_gpu_worker.agent.settings import AgentSettings, parse_settings
 from tests.support.agents import describe
 from tests.support.samples.admission import APP_IMAGE, ask, completed, review, rules
 from tests.support.software import write
@@ -105,11 +105,11 @@ def test_bad_services(tmp_path, given, error):
 
 def test_plaintext_is_only_in_memory_and_its_erasure_follows_no_links(tmp_path):
     with pytest.raises(KeyquorumError, match="not in memory"):
-        Folder.shared(Path("/proc/keyquorum"))
+        ServiceFolder.shared(Path("/proc/keyquorum"))
     write(tmp_path, {"files/a/b": "secret", "other/c": "kept"})
     (tmp_path / "files/folder").symlink_to(tmp_path / "other")
     (tmp_path / "files/file").symlink_to(tmp_path / "other/c")
-    Folder(tmp_path).erase()
+    ServiceFolder(tmp_path).erase()
     assert [path.read_text() for path in tmp_path.rglob("*") if path.is_file()] == ["kept"]
 
 
@@ -128,11 +128,11 @@ def test_an_owner_can_name_the_registers_of_every_platform():
 def test_the_example_gets_the_agent_before_its_own_containers():
     example = yaml.safe_load(yaml.safe_dump(EXAMPLE))
     example["spec"]["template"]["spec"]["initContainers"] = [{"name": "prepare", "image": APP_IMAGE}]
-    assert "MARK" in rules(ask(Seat.VALIDATE, review(example)))
+    assert "MARK" in rules(ask(Webhook.VALIDATE, review(example)))
     made = completed(example)
     kubernetes_validate.validate(made, "1.37", strict=True)
     assert completed(made) == made
-    assert not rules(ask(Seat.VALIDATE, review(made)))
+    assert not rules(ask(Webhook.VALIDATE, review(made)))
     spec = made["spec"]["template"]["spec"]
     agent, *others = spec["initContainers"] + spec["containers"]
     assert (agent["args"][-1], agent["restartPolicy"]) == ("--service=alice/model-server", "Always")
@@ -156,7 +156,7 @@ def test_the_example_gets_the_agent_before_its_own_containers():
 def test_a_pod_cannot_change_its_agent(change, rule):
     made = completed({"apiVersion": "v1", "kind": "Pod", **EXAMPLE["spec"]["template"]})
     change(made["spec"])
-    assert rules(ask(Seat.VALIDATE, review(made))) == {rule}
+    assert rules(ask(Webhook.VALIDATE, review(made))) == {rule}
 
 
 class Versions:
@@ -194,7 +194,7 @@ class Versions:
 async def test_an_agent_that_starts_during_an_update_asks_for_the_new_version(
     tmp_path, wanted, fetched, refusal, asked
 ):
-    session = AgentSession(Settings(service=wanted), Folder(tmp_path), None)
+    session = AgentSession(AgentSettings(service=wanted), ServiceFolder(tmp_path), None)
     errors = {"old": refusal, "new": Reason.QUOTA}
     session._leasing = Versions(fetched, errors)
     with pytest.raises(RefusedError) as raised:

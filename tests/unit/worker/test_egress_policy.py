@@ -5,7 +5,7 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.policy.engine import PolicyEngine
-from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Seat
+from keyquorum_core.policy.facts import DecidingRole, JobFacts, QuorumFacts
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.requests import Situation
 from tests.support.scenes.gate import gates, refused, signed
@@ -26,7 +26,7 @@ def test_only_a_permit_for_the_destination_counts():
     files = compile_controls(read_controls({"name": "a", "title": "a", "classifications": rows}))
     files["all.cedar"] = '@id("all") permit (principal, action, resource);'
     engine = PolicyEngine(load_policies(files), bundle_digest="00" * 32, bundle_version=1)
-    here = Situation(Seat("custodian", "ch-1", "CH"), QuorumFacts(2, 1), 0)
+    here = Situation(DecidingRole("custodian", "ch-1", "CH"), QuorumFacts(2, 1), 0)
     permitted = [
         (kind, destination)
         for kind in rows

@@ -20,7 +20,7 @@ import pytest
 
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel, namespaces, seccomp
-from keyquorum_gpu_worker.jail.launcher import JailSpec
+from keyquorum_gpu_worker.jail.launcher import SandboxSpec
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
 from keyquorum_gpu_worker.jail.specification import choose_user, interpreter_folders
@@ -281,7 +281,7 @@ def launch(
     folder: Path, sabotage: str, code: str = "open('ran', 'w')", readable: tuple[str, ...] = ()
 ) -> list[dict[str, Any]]:
     """The launcher's report when one of its parts is missing. The job runs ``code``, and its folder is ``folder``."""
-    spec = JailSpec(
+    spec = SandboxSpec(
         arguments=(sys.executable, "-c", textwrap.dedent(code)),
         environment={},
         folder=str(folder),

@@ -6,12 +6,12 @@ from unittest.mock import AsyncMock, Mock
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_gpu_worker.coordinator import heartbeat
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.claimed import as_unverified
 
 
 async def test_the_pause_follows_the_answer_and_is_short_again_after_a_failure(monkeypatch):
-    answers = [as_claimed(pb.ReportResponse(proceed=True, pause_seconds=each)) for each in (0, 15, 2**31)]
-    answers += [UnavailableError(Reason.UNAVAILABLE, "away"), as_claimed(pb.ReportResponse(proceed=False))]
+    answers = [as_unverified(pb.ReportResponse(proceed=True, pause_seconds=each)) for each in (0, 15, 2**31)]
+    answers += [UnavailableError(Reason.UNAVAILABLE, "away"), as_unverified(pb.ReportResponse(proceed=False))]
     waits, lost = AsyncMock(), asyncio.Event()
     monkeypatch.setattr(heartbeat, "set_within", waits)
     link = Mock(once=AsyncMock(side_effect=answers))
@@ -26,7 +26,7 @@ async def test_a_report_outlasts_a_queue_that_is_longer_than_the_pause(monkeypat
     async def once(_method, _request, *, timeout):
         if timeout < queue_seconds:
             raise UnavailableError(Reason.TIMEOUT, "expired in the queue")
-        return as_claimed(pb.ReportResponse(proceed=False))
+        return as_unverified(pb.ReportResponse(proceed=False))
 
     monkeypatch.setattr(heartbeat, "set_within", lambda *_: asyncio.sleep(0))
     async with heartbeat.Heartbeat(Mock(once=once), "a" * 26, lost.append, Mock(), every=5):

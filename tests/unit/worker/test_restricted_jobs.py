@@ -16,8 +16,8 @@ def job_data(limits, *, beside_others, own_proc):
 
 
 def test_only_a_job_under_limits_is_refused_and_only_where_other_jobs_can_see_it():
-    job_data(None, beside_others=True, own_proc=False).require_jail()
-    job_data({"mean": 8}, beside_others=False, own_proc=False).require_jail()
+    job_data(None, beside_others=True, own_proc=False).require_sandbox()
+    job_data({"mean": 8}, beside_others=False, own_proc=False).require_sandbox()
     for own_proc in (False, True):
         with pytest.raises(RefusedError, match="several jobs that can signal to each other"):
-            job_data({"mean": 8}, beside_others=True, own_proc=own_proc).require_jail()
+            job_data({"mean": 8}, beside_others=True, own_proc=own_proc).require_sandbox()

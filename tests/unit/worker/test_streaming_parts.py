@@ -17,17 +17,17 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 
 from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, encrypt_blocks, plaintext_before, segments_of
-from keyquorum_core.datasets.listing import Entry, encode_listing
+from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.streaming import mounting, server
 from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
-from keyquorum_gpu_worker.streaming.server import Server
-from keyquorum_gpu_worker.streaming.tree import Node, read_tree
-from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
+from keyquorum_gpu_worker.streaming.server import FuseServer
+from keyquorum_gpu_worker.streaming.tree import FileNode, read_tree
+from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, BlockWindow
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.direct import Direct
-from keyquorum_runtime.blocks.layout import Layout
+from keyquorum_runtime.blocks.layout import BlockLayout
 from tests.support.machines import platforms
 
 KEY = bytes(range(32))
@@ -48,7 +48,7 @@ def recording(count):
         done.set_result(zeros[: plaintext_before(index + 1) - plaintext_before(index)])
         return done
 
-    return Window(load, count, plaintext_before(count)), loaded
+    return BlockWindow(load, count, plaintext_before(count)), loaded
 
 
 def test_a_window_reads_ahead_and_forgets_old_blocks():
@@ -94,7 +94,7 @@ def test_a_reader_that_follows_another_one_uses_its_blocks(behind):
 def test_a_closed_window_gives_no_bytes_of_the_block_that_was_read_last():
     done = Future()
     done.set_result(memoryview(b"plain"))
-    window = Window(lambda index: done, 1, 5)
+    window = BlockWindow(lambda index: done, 1, 5)
     assert [window.read(0, 2, bool), window.read(2, 2, bool), window.read(4, 9, bool)] == [[b"pl"], [b"ai"], [b"n"]]
     window.close()
     with pytest.raises(AbandonedError):
@@ -105,7 +105,7 @@ def test_a_reader_learns_of_a_bad_block_only_when_it_is_killed():
     failed, looks = Future(), iter([False, True])
     failed.set_exception(MalformedError(Reason.DIGEST, "changed"))
     with pytest.raises(AbandonedError):
-        Window(lambda index: failed, 1, 5).read(0, 5, lambda: next(looks))
+        BlockWindow(lambda index: failed, 1, 5).read(0, 5, lambda: next(looks))
     assert not list(looks)
 
 
@@ -115,7 +115,7 @@ async def test_an_unexpected_error_of_a_block_is_reported_without_its_text(tmp_p
     transfer.layout = Mock(count=1, body_size=4096)
     transfer.read, transfer.expect = AsyncMock(), Mock(return_value=[b"digest"])
     transfer.read_with = AsyncMock(side_effect=ValueError("plaintext"))
-    monkeypatch.setattr(mounting, "Transfer", Mock(return_value=transfer))
+    monkeypatch.setattr(mounting, "BlockTransfer", Mock(return_value=transfer))
     monkeypatch.setattr(mounting, "cache_of", lambda _: Mock(digests=set))
     how = {"mount": Mock(), "user": None, "until": 0, "waits": Mock(), "failed": failures.append}
     with pytest.raises(KeyquorumError) as caught:
@@ -128,7 +128,7 @@ async def test_an_unexpected_error_of_a_block_is_reported_without_its_text(tmp_p
 def opened(sealed, listed):
     """What a reader makes of the block ``sealed``, if the list has the digest of ``listed``."""
     cipher, out = BodyCipher(KEY, len(listed)), memoryview(bytearray(BLOCK_BYTES))
-    layout = Layout("a" * 64, len(listed), "blake3")
+    layout = BlockLayout("a" * 64, len(listed), "blake3")
     return layout.verified(
         layout.digest(0, listed), lambda segments: cipher.decrypt_segments(0, segments, out), segments_of(sealed)
     )
@@ -151,7 +151,7 @@ def test_a_block_that_was_decrypted_while_it_arrived_counts_only_with_its_digest
 
 
 def test_a_link_has_the_bytes_of_its_file():
-    nodes, plain = tree([Entry("a", 1), Entry("b/c", 2), Entry("d", 0, same_as="b/c")], b"xyz")
+    nodes, plain = tree([ListedFile("a", 1), ListedFile("b/c", 2), ListedFile("d", 0, same_as="b/c")], b"xyz")
     link = nodes[nodes[0].children[b"d"] - 1]
     assert plain[link.offset : link.offset + link.size] == b"yz"
 
@@ -159,11 +159,11 @@ def test_a_link_has_the_bytes_of_its_file():
 @pytest.mark.parametrize(
     ("entries", "content"),
     [
-        ([Entry("a", 2)], b"x"),
-        ([Entry("a", 1)], b"xy"),
-        ([Entry("a", 1), Entry("a/b", 1)], b"xy"),
-        ([Entry("b", 0, same_as="a")], b""),
-        ([Entry("a/b", 1), Entry("c", 0, same_as="a")], b"x"),
+        ([ListedFile("a", 2)], b"x"),
+        ([ListedFile("a", 1)], b"xy"),
+        ([ListedFile("a", 1), ListedFile("a/b", 1)], b"xy"),
+        ([ListedFile("b", 0, same_as="a")], b""),
+        ([ListedFile("a/b", 1), ListedFile("c", 0, same_as="a")], b"x"),
     ],
 )
 def test_a_bad_listing_is_refused(entries, content):
@@ -189,7 +189,7 @@ def mounted(folder, window, **how):
     if not works:
         pytest.skip("this process may not mount FUSE")
     device, ended = fuse.mount(folder / "data", folder=False), threading.Event()
-    Server(device, [Node(0, window.size)], window, (os.geteuid(), os.getegid()), ended.set, **how)
+    FuseServer(device, [FileNode(0, window.size)], window, (os.geteuid(), os.getegid()), ended.set, **how)
     try:
         yield folder / "data"
     finally:
@@ -201,7 +201,7 @@ def mounted(folder, window, **how):
 @pytest.fixture
 def withheld(tmp_path):
     """A mounted file whose blocks never come."""
-    with mounted(tmp_path, Window(lambda index: Future(), 4, plaintext_before(4))) as file:
+    with mounted(tmp_path, BlockWindow(lambda index: Future(), 4, plaintext_before(4))) as file:
         yield file
 
 
@@ -303,7 +303,7 @@ async def test_a_transfer_returns_its_memory_at_its_end():
 
 def test_nothing_keeps_the_key_of_a_data_set_after_the_unmount(tmp_path):
     """The key is in the function that loads the window's blocks."""
-    window, gone = Window(lambda index: Future(), 4, plaintext_before(4)), threading.Event()
+    window, gone = BlockWindow(lambda index: Future(), 4, plaintext_before(4)), threading.Event()
     weakref.finalize(window, gone.set)
     gc.disable()
     try:

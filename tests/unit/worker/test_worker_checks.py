@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from keyquorum_coordinator.api.worker_messages import machine_from
-from keyquorum_coordinator.jobs.dispatching.matching import Lack, Needs, Wait, why_not
+from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, Lack, Wait, why_not
 from keyquorum_core.errors import UnavailableError
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.environment import provider
-from keyquorum_gpu_worker.environment.checks import Check, check_gpu
+from keyquorum_gpu_worker.environment.checks import ProbeOutcome, check_gpu
 from keyquorum_gpu_worker.jail import namespaces
 from keyquorum_gpu_worker.jail.scratch import choose_base
 from keyquorum_gpu_worker.machine.gpus import Gpu
@@ -28,10 +28,10 @@ from keyquorum_gpu_worker.worker import Worker
 from keyquorum_local.layout import create, program
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-NEEDS = Needs(0, 4, 2048, frozenset(), ("eu",), frozenset(), frozenset())
+NEEDS = JobRequirements(0, 4, 2048, frozenset(), ("eu",), frozenset(), frozenset())
 
 
-def lack(needs: Needs, provides: dict[str, str]) -> Lack | None:
+def lack(needs: JobRequirements, provides: dict[str, str]) -> Lack | None:
     machine = machine_from(pb.ClaimRequest(machine=pb.Machine(provides=provides)))
     assert machine is not None
     return why_not(needs, machine)
@@ -51,15 +51,19 @@ def test_a_worker_that_states_no_size_is_not_excluded(provides: dict[str, str]) 
 
 
 def test_the_owner_reads_the_cause_and_the_setting() -> None:
-    failed = Check("image", False, "no namespaces", "Set `worker.namespaces`")
+    failed = ProbeOutcome("image", False, "no namespaces", "Set `worker.namespaces`")
     assert lack(replace(NEEDS, features=frozenset({"image"})), {"check image": str(failed)}) == Lack(
         Wait.FEATURE, "it does not support image (no namespaces. Set `worker.namespaces`)"
     )
 
 
 def test_only_passed_checks_become_features(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    checks = [Check("data", True), Check("packages", False, "noexec", "scratch"), Check("sockets", True)]
-    monkeypatch.setattr(provider, "check_jail", lambda scratch: ({}, checks))
+    checks = [
+        ProbeOutcome("data", True),
+        ProbeOutcome("packages", False, "noexec", "scratch"),
+        ProbeOutcome("sockets", True),
+    ]
+    monkeypatch.setattr(provider, "check_sandbox", lambda scratch: ({}, checks))
     for mounts, expected in ((False, {"data"}), (True, {"data", "stream"})):
         monkeypatch.setattr(provider.fuse, "works", lambda target, mounts=mounts: mounts)
         assert provider.Provider(tmp_path, "worker", cdi=()).features - provider.ALWAYS == expected

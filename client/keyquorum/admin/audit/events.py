@@ -26,7 +26,7 @@ ALARMS = frozenset(EventKind) - {EventKind.VERIFIED, EventKind.UNREACHABLE}
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class MonitorEvent:
     """One event of a monitor.
 
     ``time`` is when the monitor noticed it, in unix seconds. ``standing`` events last until their cause is gone, so

@@ -17,13 +17,13 @@ from keyquorum_core.attestation.identities import SHARED_HOST, identities_in
 from keyquorum_core.attestation.inventory import HARDWARE, HardwareId, Inventory
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.basics import ANYWHERE
-from keyquorum_core.leaves.types import Continuation
-from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
+from keyquorum_core.leaves.types import SuccessorLedgerEntry
+from keyquorum_core.release.protocol import LEAF_TYPE, ReleaseEntry
 
 _SKEW: Final = 120  # custodians accept a leaf that is dated this many seconds before the release
 _AT_ONCE: Final = 16
 _RELEASE: Final = f'"type":"{LEAF_TYPE}"'.encode()
-_CONTINUATION: Final = f'"type":"{Continuation.TYPE}"'.encode()
+_CONTINUATION: Final = f'"type":"{SuccessorLedgerEntry.TYPE}"'.encode()
 
 Fetch = Callable[[str], Awaitable[bytes]]
 """Returns the evidence document with this SHA-256 (hex), NOT VERIFIED, or no bytes."""
@@ -75,11 +75,11 @@ class Suspect:
 
 
 @dataclass(slots=True)
-class Releases:
+class WorkerReleases:
     """Collects the releases to workers since ``begin`` (unix seconds), while the log is verified."""
 
     begin: int
-    leaves: list[tuple[int, Leaf]] = field(default_factory=list)
+    leaves: list[tuple[int, ReleaseEntry]] = field(default_factory=list)
     unreadable: list[int] = field(default_factory=list)
     """The indexes of releases in a form that this release of keyquorum does not know."""
     continued: bool = False
@@ -92,7 +92,7 @@ class Releases:
             if _RELEASE not in data:
                 continue
             try:
-                leaf = Leaf.parse(data)
+                leaf = ReleaseEntry.parse(data)
             except KeyquorumError:
                 self.unreadable.append(index)
                 continue
@@ -115,7 +115,7 @@ class Exposed:
     leaves: list[int]
 
 
-async def exposure(releases: Releases, suspect: Suspect, fetch: Fetch) -> list[Exposed]:
+async def exposure(releases: WorkerReleases, suspect: Suspect, fetch: Fetch) -> list[Exposed]:
     """Everything that did or may have reached the machine, in the order of the ledger. The log must be verified."""
     digests = list(dict.fromkeys(leaf.evidence_sha256 for _, leaf in releases.leaves))
     made: dict[str, bool | None] = {}

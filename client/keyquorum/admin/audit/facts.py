@@ -12,26 +12,26 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from keyquorum.cluster.ledger.proving import LoggedLeaf
+from keyquorum.cluster.ledger.proving import LoggedEntry
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import (
-    Alarm,
+    AlarmEntry,
     Ceremony,
-    Change,
-    Continuation,
-    Drill,
+    ChangeEntry,
+    DrillEntry,
     JobDenied,
     JobSubmitted,
-    LedgerLeaf,
-    Result,
-    Revocation,
-    RosterInUse,
-    Telemetry,
-    parse_leaf,
+    LedgerEntry,
+    ResultEntry,
+    RevocationEntry,
+    RosterInUseEntry,
+    SuccessorLedgerEntry,
+    TelemetryEntry,
+    parse_ledger_entry,
 )
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.quorum import Quorum
-from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
+from keyquorum_core.release.protocol import LEAF_TYPE, ReleaseEntry
 
 DRILLED: Final = "drill:"
 """The prefix of the type of a leaf about a canary key."""
@@ -40,21 +40,21 @@ REFUSED: Final = f"refused:{LEAF_TYPE}"
 UNREADABLE: Final = "unreadable"
 """The type of a leaf that no parser accepts."""
 LISTED: Final = (
-    Alarm.TYPE,
+    AlarmEntry.TYPE,
     UNREADABLE,
     JobDenied.TYPE,
     REFUSED,
     LEAF_TYPE,
     Ceremony.TYPE,
-    Drill.TYPE,
+    DrillEntry.TYPE,
     *(DRILLED + each for each in (JobDenied.TYPE, REFUSED, LEAF_TYPE, Ceremony.TYPE)),
-    Revocation.TYPE,
-    Change.TYPE,
-    RosterInUse.TYPE,
-    Continuation.TYPE,
+    RevocationEntry.TYPE,
+    ChangeEntry.TYPE,
+    RosterInUseEntry.TYPE,
+    SuccessorLedgerEntry.TYPE,
 )
 """The types whose leaves a report lists one by one, the most urgent first. For other types it only gives numbers."""
-_EVENTS: Final = Alarm, Ceremony, Change, Continuation, Revocation, RosterInUse
+_EVENTS: Final = AlarmEntry, Ceremony, ChangeEntry, SuccessorLedgerEntry, RevocationEntry, RosterInUseEntry
 
 _SCHEMA: Final = """
 CREATE TABLE job (job_id TEXT PRIMARY KEY, classification TEXT, export_control TEXT, regions TEXT) WITHOUT ROWID;
@@ -71,7 +71,7 @@ _INSERT: Final = "INSERT INTO leaf VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class EntryRow:
     """One leaf in the database. The meaning of some columns depends on the leaf's type, see :func:`_columns`.
 
     ``word`` is the main word of the leaf: the recipient of a release, the reason of a refusal, the kind of a ceremony
@@ -94,7 +94,7 @@ class Row:
     data: bytes
 
 
-class Facts:
+class AuditFacts:
     """The leaves of a period, and the jobs of the whole log.
 
     The period is ``begin`` ≤ time < ``end``, in unix seconds. ``before`` and ``after`` count the leaves outside it.
@@ -184,38 +184,38 @@ class Facts:
         """All rows of a small result. NULL, such as the minimum of no rows, becomes 0."""
         return [tuple(0 if each is None else each for each in row) for row in self._db.execute(sql, values)]
 
-    def rows(self, kind: str, most: int) -> list[Row]:
+    def rows(self, kind: str, most: int) -> list[EntryRow]:
         """The latest leaves of a type, the newest first, at most ``most``."""
         found = self._db.execute("SELECT * FROM leaf WHERE type = ? ORDER BY idx DESC LIMIT ?", (kind, most))
         return [_row(each) for each in found]
 
-    def leaves(self, kinds: Sequence[str]) -> Iterator[LoggedLeaf]:
+    def leaves(self, kinds: Sequence[str]) -> Iterator[LoggedEntry]:
         """All leaves of these types, in the log's order."""
         marks = ", ".join("?" * len(kinds))
         for index, data in self._db.execute(
             f"SELECT idx, data FROM leaf WHERE type IN ({marks}) ORDER BY idx",  # noqa: S608 - question marks only
             tuple(kinds),
         ):
-            yield LoggedLeaf(index, data)
+            yield LoggedEntry(index, data)
 
 
-def _read(data: bytes) -> LedgerLeaf | Leaf | None:
+def _read(data: bytes) -> LedgerEntry | ReleaseEntry | None:
     try:
-        return parse_leaf(data)
+        return parse_ledger_entry(data)
     except KeyquorumError:
         return None
 
 
-def _row(found: tuple[object, ...]) -> Row:
+def _row(found: tuple[object, ...]) -> EntryRow:
     values = list(found)
     values[9], values[10] = bool(values[9]), bool(values[10])
-    return Row(*values)  # type: ignore[arg-type]
+    return EntryRow(*values)  # type: ignore[arg-type]
 
 
-def _columns(leaf: LedgerLeaf | Leaf) -> Columns:
+def _columns(leaf: LedgerEntry | ReleaseEntry) -> Columns:
     """The leaf's type, time, job, key, epoch, word, seat, digest, development, passed, version."""
     match leaf:
-        case Leaf():
+        case ReleaseEntry():
             return (
                 LEAF_TYPE, leaf.time, leaf.job_id, leaf.key_id, leaf.epoch, leaf.recipient, "", leaf.evidence_sha256,
                 leaf.development, False, 0,
@@ -230,12 +230,12 @@ def _columns(leaf: LedgerLeaf | Leaf) -> Columns:
                 leaf.TYPE, leaf.time, leaf.job_id, leaf.key_id, leaf.epoch, leaf.reason, leaf.seat, leaf.policy_sha256,
                 False, False, leaf.policy_version,
             )  # fmt: skip
-        case Telemetry():
+        case TelemetryEntry():
             return (
                 leaf.TYPE, leaf.time, leaf.job_id, "", 0, "", "", leaf.evidence_sha256, leaf.development, True,
                 leaf.records,
             )  # fmt: skip
-        case Result():
+        case ResultEntry():
             return (
                 leaf.TYPE, leaf.time, leaf.job_id, "", 0, leaf.outcome, "", leaf.evidence_sha256, leaf.development,
                 leaf.outcome == "completed", 0,
@@ -245,26 +245,26 @@ def _columns(leaf: LedgerLeaf | Leaf) -> Columns:
                 leaf.TYPE, leaf.time, "", leaf.key_id, leaf.epoch, leaf.kind, leaf.reason, leaf.certificate_sha256,
                 False, leaf.reason == "", 0,
             )  # fmt: skip
-        case RosterInUse():
+        case RosterInUseEntry():
             return (
                 leaf.TYPE, leaf.time, "", "", 0, f"{leaf.custodians} custodians", "", leaf.roster_sha256, False, True,
                 leaf.roster_version,
             )  # fmt: skip
-        case Continuation():
+        case SuccessorLedgerEntry():
             return (leaf.TYPE, leaf.time, "", "", 0, "", "", leaf.root_sha256, False, True, leaf.size)
-        case Revocation():
+        case RevocationEntry():
             return (
                 leaf.TYPE, leaf.time, "", "", 0, leaf.target, "", leaf.subject_sha256, False, True,
                 leaf.document_version,
             )  # fmt: skip
-        case Change():
+        case ChangeEntry():
             return (leaf.TYPE, leaf.time, "", "", 0, leaf.kind, "", leaf.topic_sha256, False, True, 0)
-        case Drill():
+        case DrillEntry():
             return (
                 leaf.TYPE, leaf.time, "", "", 0, leaf.drill, "", leaf.report_sha256, False, leaf.passed,
                 leaf.duration_ms,
             )  # fmt: skip
-        case Alarm():
+        case AlarmEntry():
             return (leaf.TYPE, leaf.time, "", "", 0, leaf.alarm, leaf.seat, leaf.evidence_sha256, False, False, 0)
         case _:  # leaves of a new type, which this report does not know yet, are only counted
             return (leaf.TYPE, getattr(leaf, "time", 0), "", "", 0, "", "", "", False, False, 0)

@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from html import escape
 
 from keyquorum.admin.audit import charts
-from keyquorum.admin.audit.facts import Row
-from keyquorum.admin.audit.summary import Summary
+from keyquorum.admin.audit.facts import EntryRow
+from keyquorum.admin.audit.summary import AuditSummary
 from keyquorum.admin.report_pages import STYLE, table, time_of
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.operators.roster import Roster
@@ -21,7 +21,7 @@ Proven = Mapping[int, Sequence[str]]
 """The inclusion proof of each leaf, by its index: hashes in base64, the leaf's sibling first."""
 
 
-class Scope:
+class ReportScope:
     """The period of the report, and the log that it was made from. Times are unix seconds."""
 
     def __init__(
@@ -41,10 +41,10 @@ class Scope:
         self.gap = gap
 
 
-class Listing:
+class EntryTable:
     """A table with the latest leaves of one type. ``total`` is the number of all leaves of this type."""
 
-    def __init__(self, title: str, kind: str, rows: Sequence[Row], total: int) -> None:
+    def __init__(self, title: str, kind: str, rows: Sequence[EntryRow], total: int) -> None:
         self.title, self.kind, self.rows, self.total = title, kind, rows, total
 
 
@@ -64,7 +64,7 @@ def _tile(value: int, name: str, kind: str = "") -> str:
     return f'<div class="tile {kind}"><dt>{escape(name)}</dt><dd>{value:,}</dd></div>'
 
 
-def _tiles(found: Summary) -> str:
+def _tiles(found: AuditSummary) -> str:
     ceremonies = sum(int(row[1]) for row in found.ceremonies)
     failed = sum(int(row[2]) for row in found.drills)
     passed = sum(int(row[1]) for row in found.drills)
@@ -92,7 +92,7 @@ def _many(count: int, one: str, more: str = "") -> str:
     return f"{count:,} {one if count == 1 else more or one + 's'}"
 
 
-def _notices(found: Summary, scope: Scope) -> str:
+def _notices(found: AuditSummary, scope: ReportScope) -> str:
     out = []
     if alarms := sum(found.alarms.values()):
         out.append(("bad", f"The log contains {_many(alarms, 'alarm')} in this period. See “Alarms”."))
@@ -131,7 +131,7 @@ def _notices(found: Summary, scope: Scope) -> str:
     return "".join(f'<p class="notice {kind}">{escape(text)}</p>' for kind, text in out)
 
 
-def _verified(scope: Scope) -> str:
+def _verified(scope: ReportScope) -> str:
     latest = scope.latest
     cosigned = ", ".join(f"{name} ({utc(when)})" for name, when in sorted(latest.times.items()))
     rows = (
@@ -162,7 +162,7 @@ _KNOWN = (
 )
 
 
-def _charts(found: Summary) -> str:
+def _charts(found: AuditSummary) -> str:
     legend = '<p class="legend"><span class="k c1"></span>to workers <span class="k c2"></span>to owners</p>'
     timeline = charts.columns("Releases over time", found.labels, found.over_time) if found.labels else ""
     figures = (
@@ -177,7 +177,7 @@ def _charts(found: Summary) -> str:
     return f'<section id="overview"><h2>Overview</h2><div class="grid2">{"".join(figures)}</div></section>'
 
 
-def _numbers(found: Summary) -> str:
+def _numbers(found: AuditSummary) -> str:
     parts = []
     groups = [
         [
@@ -219,7 +219,7 @@ def _part(title: str, table: str, rows: Sequence[object]) -> str:
     return f"<h3>{escape(title)}</h3>" + (table if rows else '<p class="none">None in this period.</p>')
 
 
-def _what(row: Row) -> str:
+def _what(row: EntryRow) -> str:
     """The most important members of a leaf, depending on its type."""
     key = f"key <code>{escape(row.key_id)}</code> epoch {row.epoch}" if row.key_id else ""
     job = f"job <code>{escape(row.job_id)}</code>" if row.job_id else ""
@@ -254,7 +254,7 @@ def _what(row: Row) -> str:
     return ", ".join(part for part in parts if part)
 
 
-def _proof(row: Row, proven: Proven) -> str:
+def _proof(row: EntryRow, proven: Proven) -> str:
     lines = "\n".join(("c2sp.org/tlog-proof@v1", f"index {row.index}", *proven[row.index]))
     leaf = escape(row.data.decode("utf-8", "replace"))
     return (
@@ -263,7 +263,7 @@ def _proof(row: Row, proven: Proven) -> str:
     )
 
 
-def _listing(listing: Listing, proven: Proven) -> str:
+def _listing(listing: EntryTable, proven: Proven) -> str:
     rows = [
         [f"{row.index:,}", time_of(row.time) if row.time else "–", _what(row), _proof(row, proven)]
         for row in listing.rows
@@ -280,7 +280,7 @@ def _listing(listing: Listing, proven: Proven) -> str:
     return f'<section id="{name}"><h2>{escape(listing.title)} <small>{listing.total:,}</small></h2>{body}</section>'
 
 
-def render(scope: Scope, found: Summary, listings: Sequence[Listing], proven: Proven) -> str:
+def render(scope: ReportScope, found: AuditSummary, listings: Sequence[EntryTable], proven: Proven) -> str:
     """The report as an HTML page."""
     period = f"{utc(scope.begin)[:16] if scope.begin else 'the first entry'} to {utc(scope.end)[:16]} UTC"
     title = f"Cluster {scope.roster.cluster}"

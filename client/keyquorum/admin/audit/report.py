@@ -18,14 +18,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from keyquorum.admin.audit.facts import LISTED, Facts
-from keyquorum.admin.audit.page import Listing, Scope, render
-from keyquorum.admin.audit.summary import Summary, summarise
+from keyquorum.admin.audit.facts import LISTED, AuditFacts
+from keyquorum.admin.audit.page import EntryTable, ReportScope, render
+from keyquorum.admin.audit.summary import AuditSummary, summarise
 from keyquorum.cluster.ledger.decision import find_gap
-from keyquorum.cluster.ledger.proving import LoggedLeaf, prove
+from keyquorum.cluster.ledger.proving import LoggedEntry, prove
 from keyquorum.cluster.ledger.source import LogSource
 from keyquorum.cluster.ledger.trust import Auditor
-from keyquorum.cluster.ledger.verification import QUORUM_SECONDS, Verified, verify_log
+from keyquorum.cluster.ledger.verification import QUORUM_SECONDS, VerifiedLog, verify_log
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.times import LAST_SECOND
@@ -53,13 +53,13 @@ _TITLES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class AuditReport:
     """A finished report: its files, its numbers, and the verified log. ``rows`` is the number of leaves in the JSON
     file.
     """
 
-    verified: Verified
-    summary: Summary
+    verified: VerifiedLog
+    summary: AuditSummary
     html: Path
     json: Path
     rows: int
@@ -71,10 +71,10 @@ class Report:
 class Counted:
     """The numbers of a period, and the verified log."""
 
-    verified: Verified
-    summary: Summary
+    verified: VerifiedLog
+    summary: AuditSummary
     gap: str
-    """As :attr:`Report.gap`."""
+    """As :attr:`AuditReport.gap`."""
 
 
 async def count(
@@ -88,7 +88,7 @@ async def count(
 ) -> Counted:
     """As :func:`make_report`, without files and proofs. The numbers over time cover the whole period, unless ``begin``
     is 0."""
-    with _scratch() as scratch, contextlib.closing(Facts(scratch, begin, end)) as facts:
+    with _scratch() as scratch, contextlib.closing(AuditFacts(scratch, begin, end)) as facts:
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress)
         facts.separate(auditor.roster.quorum_of(), canaries)
         gap = await find_gap(source, auditor.trust, verified, int(time.time()), end)
@@ -105,7 +105,7 @@ async def make_report(
     canaries: Collection[str] = (),
     progress: ProgressCallback = silent,
     patience: float = QUORUM_SECONDS,
-) -> Report:
+) -> AuditReport:
     """Verify the log, and write ``report.html`` and ``report.json`` to ``folder``.
 
     The report covers ``begin`` ≤ time < ``end``, in unix seconds, up to the year 9999. Leaves about the keys in
@@ -114,10 +114,10 @@ async def make_report(
     """
     end = min(end, LAST_SECOND)
     make_folder(folder)
-    with _scratch() as scratch, contextlib.closing(Facts(scratch, begin, end)) as facts:
+    with _scratch() as scratch, contextlib.closing(AuditFacts(scratch, begin, end)) as facts:
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress, patience=patience)
         facts.separate(auditor.roster.quorum_of(), canaries)
-        scope = Scope(
+        scope = ReportScope(
             auditor.roster,
             verified.latest,
             source.where,
@@ -127,7 +127,7 @@ async def make_report(
             await find_gap(source, auditor.trust, verified, int(time.time()), end),
         )
         found = summarise(facts)
-        listings = [Listing(_TITLES[kind], kind, facts.rows(kind, _SHOWN), facts.count(kind)) for kind in LISTED]
+        listings = [EntryTable(_TITLES[kind], kind, facts.rows(kind, _SHOWN), facts.count(kind)) for kind in LISTED]
         listings = [each for each in listings if each.total or ":" not in each.kind]
         shown = {row.index for listing in listings for row in listing.rows}
         total = sum(listing.total for listing in listings)
@@ -145,7 +145,7 @@ async def make_report(
             out.write(b"\n]}\n")
         page = render(scope, found, listings, proven).encode()
     await asyncio.to_thread(replace_file, folder / "report.html", page)
-    return Report(verified, found, folder / "report.html", folder / "report.json", written, scope.gap)
+    return AuditReport(verified, found, folder / "report.html", folder / "report.json", written, scope.gap)
 
 
 @contextmanager
@@ -168,7 +168,7 @@ def _whole(path: Path) -> Iterator[BinaryIO]:
         raise UnavailableError(Reason.STORAGE, f"{path} can't be written", actual=error.strerror) from None
 
 
-def _head(out: BinaryIO, scope: Scope, found: Summary) -> None:
+def _head(out: BinaryIO, scope: ReportScope, found: AuditSummary) -> None:
     checkpoint = scope.latest.checkpoint
     head = {
         "report": "keyquorum-audit/1",
@@ -194,7 +194,7 @@ def _head(out: BinaryIO, scope: Scope, found: Summary) -> None:
     out.write(json.dumps(head, indent=1).encode()[:-2] + b',\n "rows": [')
 
 
-def _row(leaf: LoggedLeaf, proof: list[str]) -> dict[str, object]:
+def _row(leaf: LoggedEntry, proof: list[str]) -> dict[str, object]:
     """One leaf in the JSON report: its exact text, or base64 if it is not UTF-8, and its proof, the sibling first."""
     try:
         text: dict[str, object] = {"leaf": leaf.leaf.decode("utf-8")}

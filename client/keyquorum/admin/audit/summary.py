@@ -8,8 +8,17 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from keyquorum.admin.audit.facts import DRILLED, REFUSED, UNREADABLE, Facts
-from keyquorum_core.leaves.types import NOTHING, Alarm, Ceremony, Drill, JobDenied, JobSubmitted, Result, Telemetry
+from keyquorum.admin.audit.facts import DRILLED, REFUSED, UNREADABLE, AuditFacts
+from keyquorum_core.leaves.types import (
+    NOTHING,
+    AlarmEntry,
+    Ceremony,
+    DrillEntry,
+    JobDenied,
+    JobSubmitted,
+    ResultEntry,
+    TelemetryEntry,
+)
 from keyquorum_core.release.protocol import LEAF_TYPE
 
 NOT_LOGGED: Final = "not in the log"
@@ -40,7 +49,7 @@ _REFUSED: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class AuditSummary:
     """The numbers of a period. Each table has at most 200 rows, the most important first."""
 
     totals: Mapping[str, int]
@@ -131,7 +140,7 @@ def _counts(table: Table) -> dict[str, int]:
     return {str(name): int(count) for name, count in table}
 
 
-def summarise(facts: Facts, period: tuple[int, int] | None = None) -> Summary:
+def summarise(facts: AuditFacts, period: tuple[int, int] | None = None) -> AuditSummary:
     """Compute all numbers. Those over time cover the first and last second in ``period``, or else of the leaves."""
     labels, series = _over_time(facts, period)
     released = "FROM leaf LEFT JOIN job USING (job_id) WHERE type = ?"
@@ -146,7 +155,7 @@ def summarise(facts: Facts, period: tuple[int, int] | None = None) -> Summary:
     totals: Counter[str] = Counter()
     for kind, count in counts.items():
         totals[kind.rpartition(":")[2]] += count
-    return Summary(
+    return AuditSummary(
         totals=dict(sorted(totals.items())),
         submitted=counts[JobSubmitted.TYPE],
         refused=counts[REFUSED],
@@ -189,7 +198,7 @@ def summarise(facts: Facts, period: tuple[int, int] | None = None) -> Summary:
             JobDenied.TYPE,
             NOTHING,
         ),
-        outcomes=_counts(facts.query(by_word, Result.TYPE)),
+        outcomes=_counts(facts.query(by_word, ResultEntry.TYPE)),
         ceremonies=facts.query(
             "SELECT word, sum(passed), sum(1 - passed) FROM leaf WHERE type = ? GROUP BY word ORDER BY word",
             Ceremony.TYPE,
@@ -197,15 +206,15 @@ def summarise(facts: Facts, period: tuple[int, int] | None = None) -> Summary:
         drills=facts.query(
             "SELECT word, sum(passed), sum(1 - passed), max(version) FROM leaf WHERE type = ? GROUP BY word "
             "ORDER BY word LIMIT 200",
-            Drill.TYPE,
+            DrillEntry.TYPE,
         ),
-        alarms=_counts(facts.query(by_word, Alarm.TYPE)),
+        alarms=_counts(facts.query(by_word, AlarmEntry.TYPE)),
         # The coordinator chooses these numbers, and sum() fails if they overflow.
-        telemetry_records=int(facts.query("SELECT total(version) FROM leaf WHERE type = ?", Telemetry.TYPE)[0][0]),
+        telemetry_records=int(facts.query("SELECT total(version) FROM leaf WHERE type = ?", TelemetryEntry.TYPE)[0][0]),
     )
 
 
-def _over_time(facts: Facts, period: tuple[int, int] | None) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]:
+def _over_time(facts: AuditFacts, period: tuple[int, int] | None) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]:
     """The series per hour, day, week or month, depending on the length of the period. Empty intervals are included."""
     first, last = period or facts.query("SELECT min(time), max(time) FROM leaf WHERE type != ?", UNREADABLE)[0]
     if not last:

@@ -15,19 +15,19 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum.admin.audit.events import Event, EventKind
+from keyquorum.admin.audit.events import EventKind, MonitorEvent
 from keyquorum.admin.audit.watch_state import Remembered, WatchState
-from keyquorum.cluster.ledger.decision import Decision, look_for_decision
+from keyquorum.cluster.ledger.decision import CommitStatus, look_for_decision
 from keyquorum.cluster.ledger.saved_checkpoints import Saved
 from keyquorum.cluster.ledger.source import LogSource, read_checkpoint
-from keyquorum.cluster.ledger.verification import CONTINUED, QUORUM_SECONDS, is_continuation, verify_since
+from keyquorum.cluster.ledger.verification import CONTINUED, QUORUM_SECONDS, is_successor_ledger, verify_since
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.leaves.types import Alarm, Continuation, parse_leaf
+from keyquorum_core.leaves.types import AlarmEntry, SuccessorLedgerEntry, parse_ledger_entry
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import check_growth
-from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
+from keyquorum_core.release.protocol import LEAF_TYPE, ReleaseEntry
 from keyquorum_core.times import duration
 
 _SHOWN: Final = 1000
@@ -42,7 +42,7 @@ _KINDS: Final = {
 # These may be temporary: custodians cosign after the log has signed, and a coordinator may be a second behind another.
 _PASSING: Final = (Reason.NO_QUORUM, Reason.LEDGER_ROLLBACK)
 # Leaves are canonical JSON, so each leaf of these types contains one of these texts.
-_INTERESTING: Final = tuple(f'"type":"{name}"'.encode() for name in (LEAF_TYPE, Alarm.TYPE))
+_INTERESTING: Final = tuple(f'"type":"{name}"'.encode() for name in (LEAF_TYPE, AlarmEntry.TYPE))
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class _Added:
         """In a first round, only leaves after this time are new. The coordinator can delay that round."""
         self.earlier_releases: Counter[str] = Counter()
         self.earlier_alarms = 0
-        self.found: list[tuple[int, Leaf | Alarm]] = []
+        self.found: list[tuple[int, ReleaseEntry | AlarmEntry]] = []
         self.count = 0
         self.first_leaf = b""
 
@@ -80,16 +80,18 @@ class _Added:
             if not any(each in data for each in _INTERESTING):
                 continue
             try:
-                leaf = parse_leaf(data)
+                leaf = parse_ledger_entry(data)
             except KeyquorumError:
                 continue  # custodians release no keys for an unreadable leaf
-            if not (isinstance(leaf, Alarm) or (isinstance(leaf, Leaf) and leaf.key_id in self._watching.keys)):
+            if not (
+                isinstance(leaf, AlarmEntry) or (isinstance(leaf, ReleaseEntry) and leaf.key_id in self._watching.keys)
+            ):
                 continue
             if self.started is None or leaf.time > self.started:
                 self.count += 1
                 if len(self.found) < _SHOWN:
                     self.found.append((first + number, leaf))
-            elif isinstance(leaf, Alarm):
+            elif isinstance(leaf, AlarmEntry):
                 self.earlier_alarms += 1
             else:
                 self.earlier_releases[leaf.key_id] += 1
@@ -104,8 +106,8 @@ class _Round:
         self.served: SignedCheckpoint | None = None
         self.conflict: list[SignedCheckpoint] = []
         self.added = _Added(watching)
-        self.decision = Decision(0, {})
-        self.continues: Continuation | None = None
+        self.decision = CommitStatus(0, {})
+        self.continues: SuccessorLedgerEntry | None = None
 
     async def look(self, progress: ProgressCallback) -> QuorumCheckpoint:
         past = None if self._past is None else self._past.saved.past
@@ -148,7 +150,7 @@ class Monitor:
         self._source, self._trust, self._state, self._watching = source, trust, state, watching
         self._started = int(time.time())
 
-    async def round(self, say: Callable[[Event], None], progress: ProgressCallback = silent) -> None:
+    async def round(self, say: Callable[[MonitorEvent], None], progress: ProgressCallback = silent) -> None:
         """Check the log once. ``say`` is called with each event, before the monitor stores its new state.
 
         Problems of the log are events. Problems on this machine, such as a damaged state file or an untrusted roster,
@@ -177,18 +179,18 @@ class Monitor:
         waits_from = max(this.decision.decided_at, 0 if past is None else past.waits_from)
         if not waits_from and trust.roster is not None:
             waits_from = trust.roster.issued_at
-        self._say_if_undecided(this.decision, trust, waits_from, say)
+        self._say_if_pending(this.decision, trust, waits_from, say)
         note, times, ahead = latest.signed.encode(), this.decision.times, this.decision.ahead
         if past is None or (note, times, ahead, waits_from) != (past.note, past.vouched, past.ahead, past.waits_from):
             saved = Saved(latest.checkpoint, continued=False)
             self._state.save(Remembered(saved, note, latest.quorum_time, times, ahead, waits_from))
 
-    def _failure(self, error: KeyquorumError, past: Remembered | None, this: _Round) -> Event:
+    def _failure(self, error: KeyquorumError, past: Remembered | None, this: _Round) -> MonitorEvent:
         now = int(time.time())
         details: dict[str, object] = {"error": error.as_dict()}
         message = f"{error.reason}: {error.message}"  # without the values, so that it is the same in each round
         if isinstance(error, UnavailableError):
-            return Event(EventKind.UNREACHABLE, now, message, details, standing=True)
+            return MonitorEvent(EventKind.UNREACHABLE, now, message, details, standing=True)
         notes = [each.encode() for each in this.conflict]
         if not notes and past is not None and this.served is not None:
             notes = [past.note, this.served.encode()]
@@ -198,22 +200,26 @@ class Monitor:
                 details["evidence"] = str(self._state.keep_evidence(kind, notes[0], notes[1], error.as_dict()))
             except KeyquorumError as failed:  # the alarm matters more than its evidence
                 message += f". The evidence is NOT stored: {failed.message}"
-        return Event(_KINDS.get(error.reason, EventKind.REFUSED), now, message, details, standing=True)
+        return MonitorEvent(_KINDS.get(error.reason, EventKind.REFUSED), now, message, details, standing=True)
 
-    async def _say_when_stalled(self, last: int, say: Callable[[Event], None]) -> None:
+    async def _say_when_stalled(self, last: int, say: Callable[[MonitorEvent], None]) -> None:
         """The log can keep a round from ending, with slow answers and many leaves."""
         limit = self._watching.max_age
         await asyncio.sleep(max(last + limit + 1 - int(time.time()), min(limit, _SLOW)))
         self._say_if_stalled(last, say)
 
-    def _say_if_stalled(self, quorum_time: int, say: Callable[[Event], None]) -> None:
+    def _say_if_stalled(self, quorum_time: int, say: Callable[[MonitorEvent], None]) -> None:
         now, limit = int(time.time()), self._watching.max_age
         if limit and now - quorum_time > limit:
             message = f"the log has stalled: no quorum has cosigned it for more than {duration(limit)}"
-            say(Event(EventKind.STALLED, now, message, {"quorum_time": quorum_time, "max_age": limit}, standing=True))
+            say(
+                MonitorEvent(
+                    EventKind.STALLED, now, message, {"quorum_time": quorum_time, "max_age": limit}, standing=True
+                )
+            )
 
-    def _say_if_undecided(
-        self, decision: Decision, trust: LogTrust, waits_from: int, say: Callable[[Event], None]
+    def _say_if_pending(
+        self, decision: CommitStatus, trust: LogTrust, waits_from: int, say: Callable[[MonitorEvent], None]
     ) -> None:
         now, limit = int(time.time()), self._watching.max_decision_age
         if not limit or now - decision.decided_at <= limit:
@@ -233,18 +239,18 @@ class Monitor:
             "needed": trust.deciders(),
             "cosigned": dict(sorted(decision.times.items())),
         }
-        say(Event(EventKind.UNDECIDED, now, message, details, standing=True))
+        say(MonitorEvent(EventKind.UNDECIDED, now, message, details, standing=True))
 
-    def _say_continued(self, past: Remembered, leaf: Continuation, say: Callable[[Event], None]) -> None:
+    def _say_continued(self, past: Remembered, leaf: SuccessorLedgerEntry, say: Callable[[MonitorEvent], None]) -> None:
         say(_continued(past, leaf))
         before = past.saved.checkpoint
         # The coordinator could have kept the monitor from reading the end of the old log.
         if self._watching.keys and (unread := leaf.size - before.size):
             message = f"the last {unread} entries of {before.origin} were not read, and may release a watched key"
-            say(Event(EventKind.RELEASE, int(time.time()), message, {"origin": before.origin, "unread": unread}))
+            say(MonitorEvent(EventKind.RELEASE, int(time.time()), message, {"origin": before.origin, "unread": unread}))
 
     def _say_what_was_added(
-        self, latest: QuorumCheckpoint, past: Remembered | None, added: _Added, say: Callable[[Event], None]
+        self, latest: QuorumCheckpoint, past: Remembered | None, added: _Added, say: Callable[[MonitorEvent], None]
     ) -> None:
         now, size = int(time.time()), latest.checkpoint.size
         begin = 0 if past is None or past.saved.continued else past.saved.checkpoint.size
@@ -257,28 +263,32 @@ class Monitor:
         }
         if past is None:  # older releases and alarms are only counted
             details |= {"earlier_releases": dict(added.earlier_releases), "earlier_alarms": added.earlier_alarms}
-            warning = f". {CONTINUED}" if is_continuation(added.first_leaf) else ""
-            say(Event(EventKind.VERIFIED, now, f"verified {size} entries; watching for new ones{warning}", details))
+            warning = f". {CONTINUED}" if is_successor_ledger(added.first_leaf) else ""
+            say(
+                MonitorEvent(
+                    EventKind.VERIFIED, now, f"verified {size} entries; watching for new ones{warning}", details
+                )
+            )
         else:
-            say(Event(EventKind.VERIFIED, now, f"verified {size} entries, {size - begin} of them new", details))
+            say(MonitorEvent(EventKind.VERIFIED, now, f"verified {size} entries, {size - begin} of them new", details))
         for index, leaf in added.found:
-            say(_released(leaf, index, now) if isinstance(leaf, Leaf) else _logged(leaf, index, now))
+            say(_released(leaf, index, now) if isinstance(leaf, ReleaseEntry) else _logged(leaf, index, now))
         further = added.count - len(added.found)
         if further:
             message = f"{further} more releases and alarms between entries {begin} and {size}"
-            say(Event(EventKind.RELEASE, now, message, {"further": further, "first": begin, "size": size}))
+            say(MonitorEvent(EventKind.RELEASE, now, message, {"further": further, "first": begin, "size": size}))
 
 
-def _continued(past: Remembered, leaf: Continuation) -> Event:
+def _continued(past: Remembered, leaf: SuccessorLedgerEntry) -> MonitorEvent:
     before = past.saved.checkpoint
     details = {"origin": before.origin, "size": leaf.size, "seen": before.size}
     message = f"a new log continues {before.origin} after {leaf.size} entries; you saw {before.size}"
-    return Event(EventKind.VERIFIED, int(time.time()), message, details)
+    return MonitorEvent(EventKind.VERIFIED, int(time.time()), message, details)
 
 
-def _released(leaf: Leaf, index: int, now: int) -> Event:
+def _released(leaf: ReleaseEntry, index: int, now: int) -> MonitorEvent:
     message = f"release of key {leaf.key_id} to the {leaf.recipient} of job {leaf.job_id}"
-    return Event(
+    return MonitorEvent(
         EventKind.RELEASE,
         now,
         message + (", on DEVELOPMENT HARDWARE" if leaf.development else ""),
@@ -295,8 +305,8 @@ def _released(leaf: Leaf, index: int, now: int) -> Event:
     )
 
 
-def _logged(leaf: Alarm, index: int, now: int) -> Event:
-    return Event(
+def _logged(leaf: AlarmEntry, index: int, now: int) -> MonitorEvent:
+    return MonitorEvent(
         EventKind.LOGGED_ALARM,
         now,
         f"{leaf.seat} raised the alarm {leaf.alarm}",

@@ -6,11 +6,11 @@ import logging
 import time
 from typing import Final
 
-from keyquorum.admin.collateral.folder import Folder
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.admin.collateral.folder import CollateralFolder
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
@@ -27,9 +27,9 @@ _MAX_WORKERS: Final = 10_000
 _FORGET_AFTER: Final = 30 * 86400
 
 
-async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[str, str]:
+async def exchange(profile: Profile, folder: CollateralFolder, *, publish: bool) -> dict[str, str]:
     """Returns why files were refused. Raises :class:`KeyquorumError` if the coordinator cannot be used."""
-    connection = Connection(profile, profile.principal("operator").tls)
+    connection = ClientConnection(profile, profile.principal("operator").tls)
     stub, after, count, refused = CollateralStub(connection.channel), "", 0, {}
     try:
         while page := hint(await connection.unary(stub.ListNeeds, pb.ListCollateralNeedsRequest(after=after))).workers:
@@ -58,9 +58,9 @@ async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[s
     return refused
 
 
-async def _enter(connection: Connection, profile: Profile, appointment: bytes) -> str:
+async def _enter(connection: ClientConnection, profile: Profile, appointment: bytes) -> str:
     """Put the appointment into the ledger, so that custodians refuse earlier signers. Returns the problem, if any."""
-    change, changes = peek_bulletin(appointment), Changes(connection, profile)
+    change, changes = peek_bulletin(appointment), ClusterChanges(connection, profile)
     step = (
         "Repeat the command when the missing custodians are back. If none is missing, use the newest appointment."
         " It must name the one before it: see --replaces of `keyquorum bulletin create`."
@@ -72,17 +72,17 @@ async def _enter(connection: Connection, profile: Profile, appointment: bytes) -
             return ""
         statements = (await changes.ask([topic], [change.digest])).statements
         try:
-            with Report(Needs.DECISION, step, warns=False) as report:
+            with CommandReport(RequiredOutcome.DECISION, step, warns=False) as report:
                 report.take(statements, change.digest, "the appointment", topic=topic)
         except UnavailableError:
-            with Report(Needs.DECISION, step, warns=False) as report:
+            with CommandReport(RequiredOutcome.DECISION, step, warns=False) as report:
                 await report.enter_as_newest(changes, appointment, "the appointment", topic)
     except KeyquorumError as error:
         return f"custodians may accept another signer, or refuse this one: {error}"
     return ""
 
 
-async def _require_from_before_upgrade(changes: Changes, topic: Topic) -> None:
+async def _require_from_before_upgrade(changes: ClusterChanges, topic: Topic) -> None:
     """An appointment without a cluster id cannot enter the ledger, so it ends no other signer."""
     text = "the appointment has no cluster id, so it replaces no other signer"
     step = "Ask the operators to sign a new one, with --roster."

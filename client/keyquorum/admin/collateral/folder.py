@@ -39,7 +39,7 @@ def _intel_tcb(fields: Fields) -> str | int:
     )
 
 
-class Folder:
+class CollateralFolder:
     """Reads ``signer.json`` and, if it exists, ``collateral.toml``. Raises :class:`KeyquorumError`."""
 
     def __init__(self, path: Path) -> None:

@@ -10,12 +10,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from keyquorum.admin.collateral.key_sets import Access, fetch_keys
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.admin.collateral.key_sets import IssuerAccess, fetch_keys
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.causes import grouped
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
@@ -31,7 +31,7 @@ _LOG = logging.getLogger("keyquorum")
 
 
 @dataclass(frozen=True, slots=True)
-class Delivery:
+class DeliveredKeySet:
     """A key set that the coordinator has accepted."""
 
     key_set: IssuerKeys
@@ -40,8 +40,8 @@ class Delivery:
 
 
 async def refresh_issuer(
-    profile: Profile, signer: Identity, name: str, url: str, source: str | None, access: Access, *, forget: bool
-) -> Delivery:
+    profile: Profile, signer: Identity, name: str, url: str, source: str | None, access: IssuerAccess, *, forget: bool
+) -> DeliveredKeySet:
     """``source`` is the key set's URL or file. Raises :class:`KeyquorumError`, and the last set then stays in use.
 
     With ``forget``, it raises ``NO_QUORUM`` unless a quorum of custodians states that it uses no other keys."""
@@ -54,8 +54,10 @@ async def refresh_issuer(
     with suppress(KeyquorumError):  # without the file, only the jobs of retired keys are lost
         last = IssuerKeys.verify(read_bytes(path, "the last key set"), signer.public)
         earlier = () if forget or last.url != url else last.keys
-    connection = Connection(profile, profile.principal("operator").tls)
-    ask = partial(Changes(connection, profile).about_subject, f"{KEYS_SUBJECT} {name} {signer.public.fingerprint}")
+    connection = ClientConnection(profile, profile.principal("operator").tls)
+    ask = partial(
+        ClusterChanges(connection, profile).about_subject, f"{KEYS_SUBJECT} {name} {signer.public.fingerprint}"
+    )
     try:
         if retired := [key for key in earlier if FetchedKey(key.jwk) not in published]:
             statements = await ask()
@@ -67,17 +69,17 @@ async def refresh_issuer(
         replace_file(path, envelope)
         publish = CollateralStub(connection.channel).Publish
         ignored(await connection.unary(publish, pb.CollateralBundle(envelope=envelope)))
-        return Delivery(key_set, _is_confirmed(await ask(), key_set, forget=forget))
+        return DeliveredKeySet(key_set, _is_confirmed(await ask(), key_set, forget=forget))
     finally:
         await connection.close()
 
 
-def _is_forgotten(statements: Statements, key_id: str) -> bool:
+def _is_forgotten(statements: LedgerStatements, key_id: str) -> bool:
     """Whether a quorum uses a set without this key, because another machine of the fetcher has dropped it."""
     return bool(statements.reached(lambda stated: bool(stated.subjects) and key_id not in stated.subjects))
 
 
-def _is_confirmed(statements: Statements, key_set: IssuerKeys, *, forget: bool) -> bool:
+def _is_confirmed(statements: LedgerStatements, key_set: IssuerKeys, *, forget: bool) -> bool:
     signed = {key.id for key in key_set.keys}
     unconfirmed = dict(statements.problems)
     for custodian, stated in statements.valid.items():

@@ -24,7 +24,7 @@ _KEY_MEMBERS: Final = ("kty", "n", "e", "crv", "x", "y", "d")
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class IssuerAccess:
     """The files that are needed to reach a private issuer, such as a Kubernetes API server.
 
     They are read again for each request, because the kubelet replaces a pod's token before it expires.
@@ -34,10 +34,10 @@ class Access:
     ca_file: Path | None = None
 
 
-_PUBLIC: Final = Access()
+_PUBLIC: Final = IssuerAccess()
 
 
-def fetch_keys(url: str, source: str | None, access: Access = _PUBLIC) -> list[FetchedKey]:
+def fetch_keys(url: str, source: str | None, access: IssuerAccess = _PUBLIC) -> list[FetchedKey]:
     """Returns the keys that the issuer publishes now. ``source`` is the key set's URL or file, if it is known."""
     if source is None:
         return read_keys(_get(_discover(url, access), access))
@@ -57,7 +57,7 @@ def read_keys(data: bytes) -> list[FetchedKey]:
     ]
 
 
-def _discover(url: str, access: Access) -> str:
+def _discover(url: str, access: IssuerAccess) -> str:
     """Returns the address of the key set (OpenID Connect Discovery 1.0, section 4)."""
     what = "the issuer's configuration"
     answer = _get(f"{url.rstrip('/')}/.well-known/openid-configuration", access)
@@ -71,7 +71,7 @@ def _discover(url: str, access: Access) -> str:
     return address
 
 
-def _get(url: str, access: Access) -> bytes:
+def _get(url: str, access: IssuerAccess) -> bytes:
     is_local = False
     with suppress(ValueError):
         is_local = url.startswith("http://") and urlsplit(url).hostname in _LOOPBACK

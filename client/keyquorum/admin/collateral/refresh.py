@@ -16,11 +16,11 @@ from typing import Final
 from cryptography.x509 import ocsp
 from google.protobuf.message import DecodeError
 
-from keyquorum.admin.collateral.folder import STANDARD, Folder
+from keyquorum.admin.collateral.folder import STANDARD, CollateralFolder
 from keyquorum.admin.collateral.vendors import Vendors
 from keyquorum.admin.collateral.web import Web
 from keyquorum_core.attestation.evidence import EvidenceItem
-from keyquorum_core.attestation.formats.collateral_files import NAME, Span, kind_of, reading, span_of
+from keyquorum_core.attestation.formats.collateral_files import NAME, ValidityPeriod, kind_of, reading, span_of
 from keyquorum_core.attestation.nvidia.endorsing import device_chains, ocsp_names, rim_names
 from keyquorum_core.attestation.sev_snp.endorsing import amd_names
 from keyquorum_core.attestation.tdx.endorsing import intel_names
@@ -40,7 +40,7 @@ _LISTS_EVERY: Final = 6 * 3600
 _SKEW: Final = 300
 
 
-def _due(span: Span, fetched_at: float, now: int) -> bool:
+def _due(span: ValidityPeriod, fetched_at: float, now: int) -> bool:
     if span.kind in _LASTING:
         return span.expires_at - now < 30 * _DAY
     return not 0 <= now - fetched_at < min(_LISTS_EVERY, (span.expires_at - fetched_at) / 3)
@@ -53,10 +53,12 @@ def _can_refuse(name: str, data: bytes) -> bool:
     return kind_of(name) not in _LASTING
 
 
-class Round:
+class RefreshRound:
     """After :meth:`run`, ``files`` has the needed files that exist, and ``problems`` the errors by file or worker."""
 
-    def __init__(self, folder: Folder, web: Web, signer: Identity, by: Signers, *, force: bool = False) -> None:
+    def __init__(
+        self, folder: CollateralFolder, web: Web, signer: Identity, by: Signers, *, force: bool = False
+    ) -> None:
         self._folder, self._clock, self._signer, self._by, self._force = folder, web.clock, signer, by, force
         self._vendors = Vendors(web, folder.development_roots, folder.intel_tcb)
         self.files: dict[str, bytes] = {}

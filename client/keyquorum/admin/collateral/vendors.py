@@ -26,7 +26,7 @@ from keyquorum.admin.collateral.folder import STANDARD
 from keyquorum.admin.collateral.web import Web
 from keyquorum_core.attestation import roots
 from keyquorum_core.attestation.formats.collateral_files import INTEL_MEMBERS, certificates_in, crl_in, json_in, span_of
-from keyquorum_core.attestation.nvidia.certificates import Certificate, verify_device
+from keyquorum_core.attestation.nvidia.certificates import NvidiaCertificate, verify_device
 from keyquorum_core.attestation.nvidia.endorsing import ocsp_names
 from keyquorum_core.attestation.nvidia.ocsp import verify_revocation
 from keyquorum_core.attestation.nvidia.rim import Rim, verify_rim
@@ -172,11 +172,11 @@ class Vendors:
             data, pinned_roots=self._development.union(roots.NVIDIA_RIM_ROOTS), now=int(self._web.clock())
         )
 
-    def device(self, chain: tuple[bytes, ...]) -> Sequence[Certificate]:
+    def device(self, chain: tuple[bytes, ...]) -> Sequence[NvidiaCertificate]:
         """The certificates of a device that NVIDIA issued."""
         return verify_device(chain, self._development.union(roots.NVIDIA_DEVICE_ROOTS)).chain[1:]
 
-    def nvidia_ocsp(self, chain: Sequence[Certificate], name: str) -> bytes:
+    def nvidia_ocsp(self, chain: Sequence[NvidiaCertificate], name: str) -> bytes:
         pair = ocsp_names(each.x509 for each in chain)[name]
         asked = ocsp.OCSPRequestBuilder().add_certificate(*pair, hashes.SHA384()).build()
         response, _ = self._web.ask("nvidia_ocsp", "/", asked.public_bytes(Encoding.DER))

@@ -14,7 +14,7 @@ from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from typing import Final
 
-from keyquorum.admin.collateral.folder import Folder
+from keyquorum.admin.collateral.folder import CollateralFolder
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.times import utc
 from keyquorum_runtime.disk.atomic import replace_file
@@ -35,7 +35,10 @@ class Web:
     """``clock`` returns unix seconds, and ``sleep`` waits by that clock."""
 
     def __init__(
-        self, folder: Folder, clock: Callable[[], float] = time.time, sleep: Callable[[float], None] = time.sleep
+        self,
+        folder: CollateralFolder,
+        clock: Callable[[], float] = time.time,
+        sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._folder, self.clock, self._sleep = folder, clock, sleep
 

@@ -13,16 +13,16 @@ from keyquorum.admin.inbox.custodians import as_operator
 from keyquorum.admin.inbox.decisions import Inbox
 from keyquorum.admin.inbox.holdings import holds_of, status_now
 from keyquorum.admin.inbox.items import OperatorView
-from keyquorum.admin.operators.ceremonies import Ceremonies, CeremonyRecord, approval_step
+from keyquorum.admin.operators.ceremonies import CeremonyClient, CeremonyRecord, approval_step
 from keyquorum.admin.operators.lineage import is_too_late
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.admin.status.health import KeyHealth
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.held_epochs import held_epochs
 from keyquorum.cluster.keys import all_as_stated, get_key
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.progress import APPROVAL, Progress
-from keyquorum.cluster.report import Needs, review_steps
+from keyquorum.cluster.report import RequiredOutcome, review_steps
 from keyquorum.data.uses import some_of
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -222,15 +222,23 @@ class Completion:
         newest = view.register.chain[-1]
         documents = {each.digest: each for each in (newest, *self._documents, *self._unconfirmed)}
         outcomes = self._inbox.outcomes(documents, absent=self._absent)
-        doubted = [slot for slot in self._absent if slot in outcomes and not Needs.DECISION.is_met_by(outcomes[slot])]
+        doubted = [
+            slot for slot in self._absent if slot in outcomes and not RequiredOutcome.DECISION.is_met_by(outcomes[slot])
+        ]
         outcomes = {digest: each for digest, each in outcomes.items() if digest in documents}
-        undecided = [documents[digest] for digest, each in outcomes.items() if not Needs.DECISION.is_met_by(each)]
+        undecided = [
+            documents[digest] for digest, each in outcomes.items() if not RequiredOutcome.DECISION.is_met_by(each)
+        ]
         # The coordinator could withhold signatures, so that no one is asked about a document.
         undecided += [each for each in self._unconfirmed if each.digest not in outcomes]
         for each in undecided:
             if each in self._unconfirmed:
                 continue
-            if each.kind != ROSTER and not Needs.LEDGER.is_met_by(outcomes[each.digest]) and view.is_stale(each):
+            if (
+                each.kind != ROSTER
+                and not RequiredOutcome.LEDGER.is_met_by(outcomes[each.digest])
+                and view.is_stale(each)
+            ):
                 # This is not the outcome "failed": the coordinator could withhold its predecessor, and enter both.
                 raise RefusedError(
                     Reason.ROLLBACK,
@@ -305,13 +313,13 @@ class Completion:
             return as_operator(self._inbox.profile, partial(self._look_back, step))
         keys = self._inbox._unlocked()
         begin = partial(self._begin, step, is_alone=self._is_ordered_alone(step, view))
-        order = as_operator(self._inbox.profile, lambda link, own: begin(Ceremonies(link, own, [keys])))
+        order = as_operator(self._inbox.profile, lambda link, own: begin(CeremonyClient(link, own, [keys])))
         if order:  # it needs the operators' threshold
             self._inbox.add(order)
         self.has_ordered = True
         return "has a new ceremony"
 
-    async def _begin(self, step: KeyStep, ceremonies: Ceremonies, *, is_alone: bool) -> bytes:
+    async def _begin(self, step: KeyStep, ceremonies: CeremonyClient, *, is_alone: bool) -> bytes:
         """Returns an order for the inboxes, or follows the ceremony until it ends or waits for people."""
         now = int(time.time())
         if step.kind == "replace":
@@ -336,10 +344,10 @@ class Completion:
         self._ordered[step] = plan.ceremony_id if is_alone else "", time.monotonic()
         return b""
 
-    async def _look_back(self, step: KeyStep, connection: Connection, profile: Profile) -> str:
+    async def _look_back(self, step: KeyStep, connection: ClientConnection, profile: Profile) -> str:
         """The step was ordered and is still needed, but no ceremony runs."""
         ceremony_id, seen = self._ordered[step]
-        records = await Ceremonies(connection, profile, []).records(step.key_id, 1)
+        records = await CeremonyClient(connection, profile, []).records(step.key_id, 1)
         last = next((each for each in records if ceremony_id in ("", each.ceremony_id)), None)
         if last is not None and last.step == "cancelled":
             # The caller waits after such a reason, but a cancelled ceremony never goes on.
@@ -389,7 +397,7 @@ def _hidden(status: ClusterStatus) -> list[str]:
     return sorted({key_id for (key_id, _), _ in held} - active)
 
 
-async def _unready(status: ClusterStatus, connection: Connection, profile: Profile) -> str:
+async def _unready(status: ClusterStatus, connection: ClientConnection, profile: Profile) -> str:
     """What is awaited although no key needs a ceremony by ``status``. That alone does not prove a key ready."""
     shown = {key.key_id: key.record for key in sorted(status.keys, key=lambda key: key.epoch) if key.record}
     ready = {key.record.certificate_sha256 for key in status.keys if key.record and key.active and key.verified}

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from keyquorum.admin.operators.bulletins import KINDS
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile, load_profile
-from keyquorum.cluster.report import Needs, absence_outcome, newest_outcome, not_known
-from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, Statements
+from keyquorum.cluster.report import RequiredOutcome, absence_outcome, newest_outcome, not_known
+from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, LedgerStatements
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import KeyquorumError
@@ -44,7 +44,7 @@ def newest_changes(profile: Path, reported: Iterable[str] = ()) -> dict[str, Doc
 
     It warns of undecided changes, except those with a ``reported`` digest."""
 
-    async def read(changes: Changes) -> dict[str, Document]:
+    async def read(changes: ClusterChanges) -> dict[str, Document]:
         changes.mark_reported(reported)
         reading = await changes.ask(_TOPICS, contents=True)
         stated = [reading.statements.newest(topic) for topic in _TOPICS]
@@ -68,10 +68,10 @@ def newest_roster(profile: Path, successor: Roster) -> StatedRoster | None:
 
     None if no quorum answers, or if ``successor`` is for another cluster than the profile."""
 
-    async def read(connection: Connection, pinned: Profile) -> StatedRoster | None:
+    async def read(connection: ClientConnection, pinned: Profile) -> StatedRoster | None:
         if pinned.roster.cluster_id != successor.cluster_id:
             return None
-        stated = (await Changes(connection, pinned).ask([ROSTER], warns=False)).statements.newest(ROSTER)
+        stated = (await ClusterChanges(connection, pinned).ask([ROSTER], warns=False)).statements.newest(ROSTER)
         return StatedRoster(int(stated.means), stated.digest) if stated.means.isdecimal() else None
 
     try:
@@ -89,13 +89,13 @@ def outcomes(
     For each slot in ``absent``, the result also has the outcome of the fact that it has no change."""
     digests, absent, end = tuple(digests), tuple(absent), time.monotonic() + seconds
 
-    async def read(changes: Changes) -> dict[str, Confirmation]:
+    async def read(changes: ClusterChanges) -> dict[str, Confirmation]:
         copied_by = end
         while True:
             statements = (await changes.ask((*_TOPICS, ROSTER), digests, warns=False)).statements
             found = {each: newest_outcome(statements, each) for each in digests}
             found |= {slot: absence_outcome(statements, SLOTS[slot]) for slot in absent}
-            if all(map(Needs.DECISION.is_met_by, found.values())):
+            if all(map(RequiredOutcome.DECISION.is_met_by, found.values())):
                 copied_by = min(copied_by, time.monotonic() + _COPY_SECONDS)
                 if time.monotonic() >= copied_by or not _holds_members_back(statements, found):
                     return found
@@ -112,22 +112,22 @@ def outcomes(
         time.sleep(_PAUSE_SECONDS)
 
 
-def _holds_members_back(statements: Statements, found: dict[str, Confirmation]) -> bool:
+def _holds_members_back(statements: LedgerStatements, found: dict[str, Confirmation]) -> bool:
     newest = {each.topic(SLOTS[MEMBERS].tag).newest for each in statements.valid.values()}
     return any(HELD_BACK in found[digest].missing.values() for digest in newest & found.keys())
 
 
-def _ask(path: Path, question: Callable[[Changes], Awaitable[T]]) -> T:
-    return as_operator(path, lambda connection, profile: question(Changes(connection, profile)))
+def _ask(path: Path, question: Callable[[ClusterChanges], Awaitable[T]]) -> T:
+    return as_operator(path, lambda connection, profile: question(ClusterChanges(connection, profile)))
 
 
-def as_operator(path: Path, work: Callable[[Connection, Profile], Awaitable[T]]) -> T:
+def as_operator(path: Path, work: Callable[[ClientConnection, Profile], Awaitable[T]]) -> T:
     """Runs in a thread of its own, because the caller's thread may have an event loop."""
 
     async def run() -> T:
         profile = load_profile(path)
         # An inbox must also work while only the board is open, so it does not wait for the coordinator.
-        connection = Connection(profile, profile.principal("operator").tls, patience=0)
+        connection = ClientConnection(profile, profile.principal("operator").tls, patience=0)
         try:
             return await work(connection, profile)
         finally:

@@ -42,8 +42,8 @@ from keyquorum_core.joining.documents import (
     read_refusal,
 )
 from keyquorum_core.joining.register import MAX_AHEAD, Register
-from keyquorum_core.joining.sponsor import sponsor_words
-from keyquorum_core.joining.words import parse_words
+from keyquorum_core.joining.sponsor import sponsor_phrase
+from keyquorum_core.joining.words import parse_phrase
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
 from keyquorum_core.revocations import Revocations, check_dates
 from keyquorum_core.times import utc
@@ -101,7 +101,7 @@ class Inbox:
         """The fingerprint phrase that this operator reads to a new member. It covers the newest roster that the inbox
         or the profile knows."""
         chain = register_of(self._member, self.profile).chain
-        return sponsor_words(self.request, chain[-1].digest if chain else "")
+        return sponsor_phrase(self.request, chain[-1].digest if chain else "")
 
     def items(self, everything: bool = False) -> list[Item]:
         """Return the items that are waiting for this operator. With ``everything``, return all that are proposed or in
@@ -191,7 +191,7 @@ class Inbox:
                 )
             if not item.missing and (self.request.name in item.signed_by or not isinstance(document.content, Bulletin)):
                 return item
-            _check_words(view.new_owners(document), words)
+            _check_phrase(view.new_owners(document), words)
             return self._propose(view, document)
 
     def refuse(self, digest: str, reason: str) -> None:
@@ -401,7 +401,7 @@ class Inbox:
 
     def _admit(self, view: OperatorView, digest: str, words: str) -> Item:
         request = view.register.requests[digest]
-        if parse_words(words, str(request)) != request.words:
+        if parse_phrase(words, str(request)) != request.words:
             raise RefusedError(
                 Reason.DIGEST,
                 f"this request of {request} has a different fingerprint phrase",
@@ -485,9 +485,9 @@ def _could_be_upgraded(known: Register) -> bool:
     return first.version > 1 or not first.cluster_id
 
 
-def _check_words(needed: dict[str, str], typed: str) -> None:
+def _check_phrase(needed: dict[str, str], typed: str) -> None:
     """Otherwise one operator and the coordinator could take an owner's name, with a cosigner who compares nothing."""
-    given = {parse_words(each, "the owner") for each in typed.split(",") if needed and each.strip()}
+    given = {parse_phrase(each, "the owner") for each in typed.split(",") if needed and each.strip()}
     for member, words in needed.items():
         if words not in given:
             raise RefusedError(

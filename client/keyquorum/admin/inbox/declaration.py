@@ -11,7 +11,7 @@ from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.joining.pools import MAX_REPLICAS, replica_names
-from keyquorum_core.joining.words import parse_words
+from keyquorum_core.joining.words import parse_phrase
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 
@@ -66,7 +66,7 @@ def read_declaration(data: bytes) -> Declaration:
                     if len(regions) != 1:  # most pools are no machine, and need no region
                         entry.setdefault("region", "")
                 machines[name] = _machine(name, entry, regions)
-            members[role][name] = "" if value is None else parse_words(str(value), f"{role} {name}")
+            members[role][name] = "" if value is None else parse_phrase(str(value), f"{role} {name}")
     count = len(members["operator"])
     threshold = top.integer("operator_threshold", 1, count) if "operator_threshold" in top else count // 2 + 1
     quorum, evidence = top.raw("quorum"), top.raw("evidence") if "evidence" in top else ""
@@ -77,7 +77,7 @@ def read_declaration(data: bytes) -> Declaration:
         raise _bad("regions would limit nothing", "classifications that are listed in this file, or no regions")
     declared = Declaration(
         top.text("cluster"),
-        parse_words(top.text("coordinator"), "the coordinator"),
+        parse_phrase(top.text("coordinator"), "the coordinator"),
         members,
         threshold,
         quorum if isinstance(quorum, dict) else {"at_least": quorum},

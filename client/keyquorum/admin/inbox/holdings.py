@@ -16,8 +16,8 @@ from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum.admin.status.verified import VerifiedEpochs
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.uses import label_of
@@ -66,7 +66,7 @@ class Holdings:
     """The custodians that are known not to serve. Without a status, that is known of none."""
 
 
-async def status_now(connection: Connection, profile: Profile, *, patient: bool = False) -> ClusterStatus:
+async def status_now(connection: ClientConnection, profile: Profile, *, patient: bool = False) -> ClusterStatus:
     certificates = await asyncio.to_thread(VerifiedEpochs, profile)
     now = int(time.time())
     return await cluster_status(
@@ -74,7 +74,7 @@ async def status_now(connection: Connection, profile: Profile, *, patient: bool 
     )
 
 
-async def collect(connection: Connection, profile: Profile) -> Holdings:
+async def collect(connection: ClientConnection, profile: Profile) -> Holdings:
     """Raises the errors of :func:`cluster_status`."""
     status = await status_now(connection, profile, patient=True)
     keys = tuple(each for each in status.keys if not each.canary)
@@ -88,7 +88,7 @@ async def collect(connection: Connection, profile: Profile) -> Holdings:
         if not unknown:
             owners = {each.owner for each in status.prospects if each.owner}
             owners |= {each.owner for each in uses.uses} | {each.owner for each in dependents}
-            heirs = await _heirs(Changes(connection, profile), sorted(owners))
+            heirs = await _heirs(ClusterChanges(connection, profile), sorted(owners))
     except KeyquorumError as error:
         unknown = error.message
     if uses.more:
@@ -98,7 +98,7 @@ async def collect(connection: Connection, profile: Profile) -> Holdings:
     return Holdings(keys, things, holds_of(status), unknown, heirs, absent)
 
 
-async def _heirs(changes: Changes, names: Sequence[str]) -> dict[str, str]:
+async def _heirs(changes: ClusterChanges, names: Sequence[str]) -> dict[str, str]:
     found = {}
     for first in range(0, len(names), MAX_ASKED):
         some = names[first : first + MAX_ASKED]
@@ -116,7 +116,7 @@ def holds_of(status: ClusterStatus) -> dict[str, frozenset[tuple[str, int]]]:
 
 def _things(prospects: list[Prospect], uses: Iterable[pb.Use], dependents: Iterable[Dependent]) -> Iterator[Holding]:
     sets = {each.id: each for each in prospects if each.kind == "data"}
-    stated = {each.id: _of_prospect(each, sets) for each in prospects if each.kind in ("data", "grant", "service")}
+    stated = {each.id: _of_readiness(each, sets) for each in prospects if each.kind in ("data", "grant", "service")}
     for use in uses:
         claimed = _of_use(use, sets)
         known = stated.get(claimed.id, claimed)
@@ -132,7 +132,7 @@ def _things(prospects: list[Prospect], uses: Iterable[pb.Use], dependents: Itera
             yield Holding("secrets", "", label, (each.owner,), each.key_id, (each.epoch,))
 
 
-def _of_prospect(prospect: Prospect, sets: Mapping[str, Prospect]) -> Holding:
+def _of_readiness(prospect: Prospect, sets: Mapping[str, Prospect]) -> Holding:
     data, job = _facts(prospect.data, sets), None
     if prospect.kind == "grant" and data:
         job = data[0].applied_to(JobFacts("", prospect.grantee, data[0].classification, key=prospect.key_id))

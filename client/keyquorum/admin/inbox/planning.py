@@ -16,8 +16,8 @@ from keyquorum.admin.inbox.items import OperatorView
 from keyquorum.admin.inbox.old_words import EARLY, without_replaced
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.admin.operators.policies import SETS, load_source
-from keyquorum.admin.operators.releases import oldest_release_after
-from keyquorum.admin.operators.revocations import body_after_void
+from keyquorum.admin.operators.releases import minimum_version_after
+from keyquorum.admin.operators.revocations import body_after_rejected
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.attestation.inventory import INVENTORY
@@ -106,7 +106,7 @@ def _earlier_bodies(
             body = base.body
             if base.kind == REVOCATIONS.name:
                 with suppress(MalformedError):  # no coordinator holds a malformed list
-                    body = body_after_void(peek_bulletin(base.envelope), peek_bulletin(last.envelope))
+                    body = body_after_rejected(peek_bulletin(base.envelope), peek_bulletin(last.envelope))
                 yield base.kind, body, now + _YEAR
             elif now < base.expires_at:
                 # The coordinator can remove signatures from its answer. That must not prolong a replaced document.
@@ -223,7 +223,7 @@ def _roster(
         version=current.version + 1 if current else 1,
         previous=current.digest if current else "",
         first_roster=current.cluster_id if current else "",
-        oldest_release=oldest_release_after(current, declared.oldest_release),
+        oldest_release=minimum_version_after(current, declared.oldest_release),
         issued_at=now,
         expires_at=now + _YEAR,
         committee=current.committee if current else "main",

@@ -9,17 +9,17 @@ from functools import cached_property
 from typing import Final, TypeVar
 
 from keyquorum.admin.inbox.holdings import Holding
-from keyquorum_core.attestation.inventory import INVENTORY, Machine
+from keyquorum_core.attestation.inventory import INVENTORY, InventoryMachine
 from keyquorum_core.attestation.reference import REFERENCE_VALUES, ReferenceValues
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document, read_members
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, PolicyBundle
-from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Seat, WorkerFacts
-from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, Known
+from keyquorum_core.policy.facts import DecidingRole, JobFacts, QuorumFacts, WorkerFacts
+from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, KnownFacts
 from keyquorum_core.policy.lists import warnings_of_unread
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.quorum import Quorum
@@ -31,8 +31,8 @@ _READ_BY_POLICIES: Final = (CUSTODIANS_POLICY, EXPORT.name, SANCTIONS.name)
 SLOTS: Final = (ROSTER, MEMBERS, INVENTORY.name, REFERENCE_VALUES.name, REVOCATIONS.name, *_READ_BY_POLICIES)
 _POLICY: Final = BulletinKind("policy", lambda bulletin: PolicyBundle.read(bulletin.body))
 _ANY_WORKER: Final = WorkerFacts("", "", "", ())
-_OF_DATA: Final = Known(OF_THE_DATA | {"owner", "key"})
-_OF_PROGRAMS: Final = Known(
+_OF_DATA: Final = KnownFacts(OF_THE_DATA | {"owner", "key"})
+_OF_PROGRAMS: Final = KnownFacts(
     frozenset({"owner", "classification", "export_control", "regions", "evidence_types", "purposes", "key", "epoch"})
     | {"lifetime_seconds", "wall_seconds", "cpus", "gpus", "memory_mib"}
 )
@@ -90,7 +90,7 @@ class Rules:
         return frozenset(() if self.reference is None else (name for _, name, _ in self.reference.images()))
 
     @cached_property
-    def machines(self) -> Mapping[str, Machine]:
+    def machines(self) -> Mapping[str, InventoryMachine]:
         """By name, without those whose hardware is revoked."""
         inventory = self._read(INVENTORY)
         listed = {} if inventory is None else inventory.machines
@@ -101,7 +101,7 @@ class Rules:
     def destroyed(self) -> frozenset[tuple[str, int]]:
         """The epochs that orders would destroy."""
         plans = (each.content for each in self.documents.values() if isinstance(each.content, CeremonyPlan))
-        return frozenset((each.key_id, each.epoch) for each in plans if each.kind is Kind.DESTROY)
+        return frozenset((each.key_id, each.epoch) for each in plans if each.kind is CeremonyKind.DESTROY)
 
     def denial(self, thing: Holding) -> str:
         """Why the policies of too many custodians would refuse it, on every worker. Empty if they may permit it."""
@@ -140,7 +140,7 @@ class Rules:
     @cached_property
     def _situations(self) -> list[Situation]:
         lists = {name: found for name, kind in _LISTS.items() if (found := self._read(kind)) is not None}
-        seats = (Seat("custodian", each.id, each.jurisdiction) for each in self.roster.custodians)
+        seats = (DecidingRole("custodian", each.id, each.jurisdiction) for each in self.roster.custodians)
         return [Situation(seat, QuorumFacts.of(self.quorum), self.now, lists) for seat in seats]
 
     def _read(self, kind: BulletinKind[T], slot: str = "") -> T | None:

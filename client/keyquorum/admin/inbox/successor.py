@@ -15,7 +15,7 @@ from keyquorum.admin.inbox.joining import update_profile
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document, read_members
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.words import parse_words
+from keyquorum_core.joining.words import parse_phrase
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster, sign_roster
@@ -37,7 +37,7 @@ _SHORTEST: Final = 7 * _DAY
 
 def with_words(successor: Successor, typed: str) -> JoinRequest:
     """The new coordinator's request with these words. Raises :class:`RefusedError` (``DIGEST``)."""
-    words = parse_words(typed, "the new coordinator")
+    words = parse_phrase(typed, "the new coordinator")
     for claim in successor.claims:
         if claim.words == words:
             return claim

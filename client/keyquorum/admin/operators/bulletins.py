@@ -11,7 +11,7 @@ from typing import Final, TypeVar, cast
 from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.changes.transfers import KIND as TRANSFER
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.encoding.strict_json import kind_of, loads
 from keyquorum_core.errors import MalformedError, Reason, StateError
@@ -117,7 +117,7 @@ def cosign(envelope: bytes, signers: Sequence[Identity]) -> tuple[Bulletin, byte
     # Nothing could replace the highest version. This bound rises with the clock, so that a next one is always left.
     if bulletin.version > time.time() * _VERSIONS_A_SECOND:
         raise MalformedError(Reason.BULLETIN, f"{bulletin.name} skips too many versions", next_step="Do not sign it.")
-    value = (Transfer if bulletin.kind == TRANSFER else kind_named(bulletin.kind)).read(bulletin)
+    value = (OwnerTransfer if bulletin.kind == TRANSFER else kind_named(bulletin.kind)).read(bulletin)
     if isinstance(value, Revocations):
         check_dates(value, int(time.time()) + MAX_AHEAD)
     merged = merge([envelope, sign_bulletin(bulletin, signers)], bulletin.kind, MAX_BULLETIN_ENVELOPE)

@@ -16,8 +16,8 @@ from functools import partial
 
 from keyquorum.admin.operators.following import follow
 from keyquorum.admin.operators.outcomes import NewEpoch, Outcomes
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, record_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage, silent
@@ -36,14 +36,14 @@ from keyquorum_core.ceremony.plan import (
     renumbered,
 )
 from keyquorum_core.ceremony.rebuild import REBUILD_RECEIPT_TYPE, RebuildReceipt, check_rebuilt
-from keyquorum_core.ceremony.states import MAKING, Kind
+from keyquorum_core.ceremony.states import MAKING, CeremonyKind
 from keyquorum_core.crypto.hpke import Suite, check_suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.encoding.names import normalise_name
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, parts, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
@@ -118,14 +118,14 @@ class Ended:
         }
 
 
-class Ceremonies:
+class CeremonyClient:
     """Orders ceremonies over one connection.
 
     ``operators`` sign together; the first is the profile's own. Raises :class:`RefusedError` (``UNKNOWN_OPERATOR``) if
     the roster does not name one of them.
     """
 
-    def __init__(self, connection: Connection, profile: Profile, operators: Sequence[LoadedKeys]) -> None:
+    def __init__(self, connection: ClientConnection, profile: Profile, operators: Sequence[LoadedKeys]) -> None:
         self._connection = connection
         self._profile = profile
         self._operators = tuple(operators)
@@ -156,7 +156,7 @@ class Ceremonies:
                 next_step=error.next_step,
             ) from None
         await self._follow_roster(key_id)
-        return await self.make(self._plan(Kind.GENERATE, key_id, 1, suite, policy, now), progress)
+        return await self.make(self._plan(CeremonyKind.GENERATE, key_id, 1, suite, policy, now), progress)
 
     async def rotate(self, key_id: str, *, now: int, progress: ProgressCallback) -> KeyRecord:
         """Rotate a key without any change. Custodians refuse a plan that does not name their newest epoch, so they
@@ -192,7 +192,7 @@ class Ceremonies:
                 actual=str(suite)[:64],
                 next_step="For a nested suite, create another key.",
             )
-        kind = Kind.GENERATE if renew else Kind.ROTATE
+        kind = CeremonyKind.GENERATE if renew else CeremonyKind.ROTATE
         if not renew and before.quorum != self._profile.quorum:
             raise RefusedError(
                 Reason.QUORUM_RULE,
@@ -240,7 +240,7 @@ class Ceremonies:
         self._profile.roster.custodian(custodian)
         of = await get_key(self._connection, self._profile, key_id, epoch or None)
         return self._plan(
-            Kind.REPLACE if replace else Kind.REPAIR,
+            CeremonyKind.REPLACE if replace else CeremonyKind.REPAIR,
             key_id,
             of.epoch,
             of.suite,
@@ -255,7 +255,7 @@ class Ceremonies:
         """The plan to erase an epoch at every custodian, permanently."""
         of = await get_key(self._connection, self._profile, key_id, epoch or None)
         return self._plan(
-            Kind.DESTROY, key_id, of.epoch, of.suite, of.policy, now, certificate=of.certificate_sha256, of=of
+            CeremonyKind.DESTROY, key_id, of.epoch, of.suite, of.policy, now, certificate=of.certificate_sha256, of=of
         )
 
     def sign(self, plan: CeremonyPlan) -> bytes:
@@ -268,7 +268,7 @@ class Ceremonies:
         roster = self._profile.roster
         plan = open_plan(order, roster.operator_identities(), 1).plan
         check_plan(plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=plan.quorum)
-        run = self.make if plan.kind in MAKING else self.destroy if plan.kind is Kind.DESTROY else self.rebuild
+        run = self.make if plan.kind in MAKING else self.destroy if plan.kind is CeremonyKind.DESTROY else self.rebuild
         return await run(plan, progress, order)
 
     async def rebuild(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> Ended:
@@ -332,7 +332,7 @@ class Ceremonies:
                     break
         return tuple(found)
 
-    async def _listed(self, key_id: str) -> AsyncGenerator[Claimed[pb.Ceremony]]:
+    async def _listed(self, key_id: str) -> AsyncGenerator[UnverifiedValue[pb.Ceremony]]:
         request = pb.ListCeremoniesRequest(key_id=key_id, limit=_PAGE)
         for _ in range(_MAX_PAGES):
             page = await self._connection.unary(self._connection.keys.ListCeremonies, request)
@@ -371,13 +371,13 @@ class Ceremonies:
 
     async def _follow_roster(self, *keys: str) -> None:
         """An order counts only under the custodians' present roster."""
-        changes = protocol_of(self._profile.roster).part(Changes)(self._connection, self._profile)
+        changes = protocol_of(self._profile.roster).part(ClusterChanges)(self._connection, self._profile)
         with suppress(KeyquorumError):  # the order itself reports what is wrong
             await changes.about_keys((), (), keys, quorum_only=True)
 
     def _plan(
         self,
-        kind: Kind,
+        kind: CeremonyKind,
         key_id: str,
         epoch: int,
         suite: str,
@@ -475,7 +475,7 @@ class Ceremonies:
         progress: ProgressCallback,
         order: bytes = b"",
         new: NewEpoch | None = None,
-    ) -> Claimed[pb.CeremonyEvent]:
+    ) -> UnverifiedValue[pb.CeremonyEvent]:
         """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again."""
         request = pb.RunCeremonyRequest(plan=order or self.sign(plan), brief=True, silent=progress is silent)
         await self._check_signers(plan, request.plan)
@@ -494,7 +494,7 @@ class Ceremonies:
         request: pb.RunCeremonyRequest,
         progress: ProgressCallback,
         new: NewEpoch | None,
-    ) -> Claimed[pb.CeremonyEvent]:
+    ) -> UnverifiedValue[pb.CeremonyEvent]:
         connection = self._connection
         stream = connection.stream(connection.keys.RunCeremony, request, timeout=_CEREMONY_SECONDS)
         async with aclosing(stream) as events:
@@ -526,11 +526,11 @@ def approval_step(ceremony_id: str, custodians: Sequence[str]) -> str:
     return f"{APPROVAL} {', '.join(custodians)}. Each runs: keyquorum-custodian approve {ceremony_id} --dir DIR"
 
 
-def ceremony_record(claimed: Claimed[pb.Ceremony]) -> CeremonyRecord:
+def ceremony_record(claimed: UnverifiedValue[pb.Ceremony]) -> CeremonyRecord:
     """Read a ceremony from the coordinator. Its id, kind, key and epoch must match its plan."""
     message = shown(claimed)
     kind = message.kind
-    if kind not in list(Kind):
+    if kind not in list(CeremonyKind):
         raise MalformedError(Reason.CEREMONY, "unknown kind of ceremony", actual=kind[:16])
     try:
         plan = CeremonyPlan.parse(peek_payload(message.plan, PLAN_TYPE, "ceremony plan"))

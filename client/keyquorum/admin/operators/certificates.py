@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.enrolment import open_card
 from keyquorum_core.operators.roster import Roster
@@ -41,7 +41,7 @@ class CertificateOffers:
         return tuple(dict.fromkeys([*kept, *([self.coordinator] if self.coordinator else [])]))
 
 
-async def fetch_offers(connection: Connection, roster: Roster) -> CertificateOffers:
+async def fetch_offers(connection: ClientConnection, roster: Roster) -> CertificateOffers:
     """Ask the coordinator for all offers, and verify them against the current roster.
 
     A card may only replace a custodian's TLS certificate with a later one, and must have that custodian's signature.

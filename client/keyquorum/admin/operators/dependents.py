@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.encoding.names import KEY_ID
 from keyquorum_core.times import LAST_SECOND, utc
 from keyquorum_protos.v1 import data_notices_pb2 as pb
@@ -103,7 +103,7 @@ def _listed(texts: Sequence[str], most: int | None) -> str:
 
 
 async def list_dependents(
-    connection: Connection, key_id: str, now: int, *, patient: bool = True
+    connection: ClientConnection, key_id: str, now: int, *, patient: bool = True
 ) -> tuple[Dependent, ...]:
     """The dependents of one key's epochs, or without ``key_id`` of all retired epochs. Past dates are left out."""
     request = pb.ListDependentsRequest(key_id=key_id)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum.admin.report_pages import STYLE, table, time_of
-from keyquorum_core.drill_report import ABOUT, FULL, KINDS, DrillOutcome, DrillReport, Part
+from keyquorum_core.drill_report import ABOUT, FULL, KINDS, DrillOutcome, DrillPart, DrillReport
 
 _KINDS: Final = {
     DrillOutcome.PASSED: "good",
@@ -101,7 +101,7 @@ def _overview(report: DrillReport) -> str:
     return f"<section><h2>Parts</h2>{table(head, rows, numbers=(3, 4, 5))}</section>"
 
 
-def _part(report: DrillReport, part: Part) -> str:
+def _part(report: DrillReport, part: DrillPart) -> str:
     why = " ".join(filter(None, (part.reason, part.cause)))
     out = [
         f'<section id="{escape(part.kind)}"><h2>{escape(part.kind)} {_badge(part.outcome)}'
@@ -133,7 +133,7 @@ def _part(report: DrillReport, part: Part) -> str:
     return "".join([*out, "</section>"])
 
 
-def _bar(part: Part) -> str:
+def _bar(part: DrillPart) -> str:
     """A bar with the shares of detection and recovery in the part's total time."""
     if part.detect_ms is None or not part.duration_ms:
         return ""

@@ -18,7 +18,7 @@ from typing import Final
 
 from keyquorum.admin.operators.following import follow
 from keyquorum.admin.operators.revocations import fetch, successor
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.ledger.source import LogSource
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum.cluster.profile import Profile
@@ -26,7 +26,7 @@ from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import ABOUT, FULL, NAMES, DrillReport, Moment, clip
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_core.leaves.types import Drill as DrillLeaf
+from keyquorum_core.leaves.types import DrillEntry as DrillLeaf
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.revocations import Revocation
 from keyquorum_protos.v1 import drills_pb2 as pb
@@ -99,11 +99,11 @@ class FinishedDrill:
     envelope: bytes
 
 
-class Drills:
+class DrillClient:
     """Runs drills over one connection. ``operators`` are needed only for drills of the kinds *revocation* and *full*:
     they sign the drill's revocation documents."""
 
-    def __init__(self, connection: Connection, profile: Profile, operators: Sequence[LoadedKeys] = ()) -> None:
+    def __init__(self, connection: ClientConnection, profile: Profile, operators: Sequence[LoadedKeys] = ()) -> None:
         self._connection = connection
         self._profile = profile
         self._operators = tuple(operators)

@@ -9,14 +9,14 @@ from typing import Final, TypeVar
 
 import grpc.aio
 
-from keyquorum.cluster.connection import PATIENCE_SECONDS, Connection
+from keyquorum.cluster.connection import PATIENCE_SECONDS, ClientConnection
 
 T = TypeVar("T")
 _LOG = logging.getLogger("keyquorum")
 _AWAY_SECONDS: Final = 300
 
 
-async def follow(connection: Connection, attempt: Callable[[], Awaitable[T]], what: str, step: str) -> T:
+async def follow(connection: ClientConnection, attempt: Callable[[], Awaitable[T]], what: str, step: str) -> T:
     """Repeats ``attempt``, which sends an order and follows it, for five minutes after the connection has broken.
 
     Then raises :class:`UnavailableError`: the outcome of ``what`` is not known yet, and ``step`` says how to find out.

@@ -6,12 +6,12 @@ import time
 from contextlib import suppress
 from functools import cached_property
 
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.held_epochs import require_held
 from keyquorum.cluster.keys import KeyRecord, all_as_stated, get_key, open_certificate
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import Needs, Report, in_words, newest_outcome
+from keyquorum.cluster.report import CommandReport, RequiredOutcome, in_words, newest_outcome
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import (
     CeremonyPlan,
@@ -23,7 +23,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, to_verify
 
 _EARLY_SECONDS = 10.0
 _CANCELLED_ANYWAY = (
@@ -35,7 +35,7 @@ _CANCELLED_ANYWAY = (
 class NewEpoch:
     """Confirms the epoch of one order. A question goes with the order, and custodians answer it as they activate it."""
 
-    def __init__(self, connection: Connection, profile: Profile) -> None:
+    def __init__(self, connection: ClientConnection, profile: Profile) -> None:
         self._connection = connection
         self._profile = profile
         self._asked = time.monotonic()
@@ -44,7 +44,7 @@ class NewEpoch:
 
     @cached_property
     def _question(self) -> Question:
-        return Changes(self._connection, self._profile).early_question()
+        return ClusterChanges(self._connection, self._profile).early_question()
 
     def ask_with(self, request: pb.RunCeremonyRequest) -> None:
         """Add the question to the order."""
@@ -56,7 +56,7 @@ class NewEpoch:
             self._opened = certificate, open_certificate(certificate, self._profile)
         return self._opened[1]
 
-    async def take(self, claimed: Claimed[pb.CeremonyEvent]) -> None:
+    async def take(self, claimed: UnverifiedValue[pb.CeremonyEvent]) -> None:
         """Verify the certificate and the statements in a report of the running ceremony."""
         if not self._is_fresh():
             return
@@ -64,8 +64,8 @@ class NewEpoch:
         with suppress(KeyquorumError):  # then the custodians are asked again
             digest = self.open(event.certificate).digest
             # The certificate first comes alone, so that it is verified while the ledger decides.
-            if event.statements and await Changes(self._connection, self._profile).in_force(
-                self._question, digest, as_claimed(StateResponse(statements=event.statements))
+            if event.statements and await ClusterChanges(self._connection, self._profile).in_force(
+                self._question, digest, as_unverified(StateResponse(statements=event.statements))
             ):
                 self._stated = digest
 
@@ -76,7 +76,7 @@ class NewEpoch:
         if self._has_confirmed(made.digest):
             self._profile.note_end(plan.key_id, plan.epoch - 1, plan.roster_digest)
         else:
-            await self._require_decided(made)
+            await self._require_committed(made)
         # An order can be sent again, and the coordinator can hold the outcome back, until the epoch is retired.
         if may_be_repeated or not self._has_confirmed(made.digest):
             try:
@@ -95,17 +95,17 @@ class NewEpoch:
         # The coordinator could keep the statements or the outcome back, until the roster or the key has changed.
         return time.monotonic() - self._asked <= _EARLY_SECONDS
 
-    async def _require_decided(self, made: EpochCertificate) -> None:
+    async def _require_committed(self, made: EpochCertificate) -> None:
         """Raise ``LEDGER_UNWITNESSED`` unless a quorum states that the certificate is decided."""
         plan = made.plan
         step = f"Do not rely on it until `keyquorum key show {plan.key_id}` shows it as active."
         try:
-            statements = (await Changes(self._connection, self._profile).ask([], [made.digest])).statements
+            statements = (await ClusterChanges(self._connection, self._profile).ask([], [made.digest])).statements
         except UnavailableError as error:
             error.message = f"the outcome of ceremony {plan.ceremony_id} is not known yet: {error.message}"
             error.next_step = step
             raise
-        with Report(Needs.DECISION, step, reason=Reason.LEDGER_UNWITNESSED) as report:
+        with CommandReport(RequiredOutcome.DECISION, step, reason=Reason.LEDGER_UNWITNESSED) as report:
             report.take(statements, made.digest, f"epoch {plan.epoch} of key {plan.key_id}")
         self._profile.note_end(plan.key_id, plan.epoch - 1, statements.roster)
 
@@ -113,7 +113,7 @@ class NewEpoch:
 class Outcomes:
     """Confirms repairs, destructions and cancellations."""
 
-    def __init__(self, connection: Connection, profile: Profile) -> None:
+    def __init__(self, connection: ClientConnection, profile: Profile) -> None:
         self._connection = connection
         self._profile = profile
 
@@ -123,7 +123,7 @@ class Outcomes:
 
     async def explain_failed_destruction(self, plan: CeremonyPlan, error: KeyquorumError) -> None:
         """Raise ``NO_QUORUM`` if the erasure is decided all the same. Otherwise add to ``error`` how to prevent it."""
-        decided = await self._erasure_decided(plan)
+        decided = await self._erasure_committed(plan)
         if decided is not None:
             await self.note_erasure(plan)
             raise decided from None
@@ -140,9 +140,9 @@ class Outcomes:
         with suppress(KeyquorumError):  # the look-up notes what a quorum states
             await get_key(self._connection, self._profile, plan.key_id, plan.epoch)
 
-    async def _erasure_decided(self, plan: CeremonyPlan) -> KeyquorumError | None:
+    async def _erasure_committed(self, plan: CeremonyPlan) -> KeyquorumError | None:
         """The error for a destruction without all receipts, if a quorum states that it is decided all the same."""
-        topic, changes = epoch_topic(plan.key_id, plan.epoch), Changes(self._connection, self._profile)
+        topic, changes = epoch_topic(plan.key_id, plan.epoch), ClusterChanges(self._connection, self._profile)
         with suppress(KeyquorumError):
             own = ceremony_topic(plan.ceremony_id)
             stated = (await changes.ask([topic], warns=False)).statements.decided(topic)
@@ -176,14 +176,14 @@ class Outcomes:
         """Cancel a ceremony in the ledger.
 
         Raises ``STATE`` if the outcome came first, and ``LEDGER_UNWITNESSED`` while that is not known."""
-        changes, cancellation = Changes(self._connection, self._profile), Cancellation(ceremony_id)
+        changes, cancellation = ClusterChanges(self._connection, self._profile), Cancellation(ceremony_id)
         signed = cancellation.sign(operator, self._profile.roster, now)
         what = f"the cancellation of ceremony {ceremony_id}"
         step = "Cancel it again when the custodians are back. Until then, the coordinator could complete it."
         too_late = StateError(Reason.STATE, f"ceremony {ceremony_id} can no longer be cancelled", actual=COMPLETED)
         try:
-            with Report(Needs.DECISION, step, warns=False, reason=Reason.LEDGER_UNWITNESSED) as report:
-                if (await report.enter(changes, signed, what, restricts=True)).reached(Needs.DECISION):
+            with CommandReport(RequiredOutcome.DECISION, step, warns=False, reason=Reason.LEDGER_UNWITNESSED) as report:
+                if (await report.enter(changes, signed, what, restricts=True)).reached(RequiredOutcome.DECISION):
                     return
                 # If only a fork has the outcome, the operator must not give up.
                 stated = (await changes.read([cancellation.topic])).statements.decided(cancellation.topic)

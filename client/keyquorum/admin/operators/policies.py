@@ -42,7 +42,7 @@ _HERE = "keyquorum.admin.policy_sets"
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class PolicySource:
     """Valid policies and their origin. ``custodians`` are those that a signed bundle names, else empty."""
 
     name: str
@@ -86,7 +86,7 @@ def set_scenarios(name: str) -> tuple[Scenario, ...]:
     return read_scenarios(load_document(shipped(name, ".scenarios.yaml"), f"the scenarios of {name}"))
 
 
-def load_source(where: str) -> Source:
+def load_source(where: str) -> PolicySource:
     """Read policies in any form that this module's description lists. Raises :class:`MalformedError` (``POLICY`` …),
     ``NOT_FOUND``."""
     path = Path(where)
@@ -105,12 +105,12 @@ def load_source(where: str) -> Source:
             Reason.POLICY, f"{path} is not a policy bundle", expected=POLICY_KIND, actual=bulletin.kind
         )
     bundle = PolicyBundle.read(bulletin.body)
-    return Source(where, bundle.files, bundle.policies, bundle.custodians, bulletin.version, bulletin.digest)
+    return PolicySource(where, bundle.files, bundle.policies, bundle.custodians, bulletin.version, bulletin.digest)
 
 
-def _source(where: str, texts: Mapping[str, str]) -> Source:
+def _source(where: str, texts: Mapping[str, str]) -> PolicySource:
     digest = hashlib.sha256(encode(dict(texts)).encode()).hexdigest()
-    return Source(where, texts, load_policies(texts), digest=digest)
+    return PolicySource(where, texts, load_policies(texts), digest=digest)
 
 
 def _text(path: Path) -> str:
@@ -121,7 +121,7 @@ def _text(path: Path) -> str:
 
 
 def sign_policy(
-    source: Source,
+    source: PolicySource,
     signers: Iterable[Identity],
     *,
     cluster: str,

@@ -13,7 +13,7 @@ _FIRST: Final = "0.1"
 """A roster that permits the first release names no oldest one."""
 
 
-def oldest_release_after(current: Roster | None, wanted: str | None) -> str:
+def minimum_version_after(current: Roster | None, wanted: str | None) -> str:
     """The ``oldest_release`` of the roster after ``current``, or of a first roster. None asks for the default.
 
     Raises :class:`MalformedError` for an unknown release, and :class:`RefusedError` (``ROSTER``) for a lower one.

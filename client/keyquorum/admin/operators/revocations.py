@@ -14,12 +14,12 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage, on_its_way
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import Needs, Report, absence_outcome, newest_outcome
+from keyquorum.cluster.report import CommandReport, RequiredOutcome, absence_outcome, newest_outcome
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_core.changes.agreement import Confirmation, Statements
+from keyquorum_core.changes.agreement import Confirmation, LedgerStatements
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER, is_printable
@@ -29,7 +29,7 @@ from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_b
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
 from keyquorum_core.revocations import changes as changed_entries
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, shown, to_verify
 
 _LOG = logging.getLogger("keyquorum")
 _TOPIC = Topic(REVOCATIONS.name)
@@ -89,7 +89,7 @@ class HeldRevocations:
     def is_confirmed(self) -> bool:
         """Whether every custodian states that this list is in force. A stale quorum could hide a later
         reinstatement."""
-        return self.confirmation is not None and Needs.EVERYONE.is_met_by(self.confirmation)
+        return self.confirmation is not None and RequiredOutcome.EVERYONE.is_met_by(self.confirmation)
 
     @property
     def revocations(self) -> Revocations:
@@ -147,7 +147,7 @@ def successor(
         if previous is None or previous.replaces != lineage.given.digest:
             # A lift in a void list would end a revocation that only the admins have installed.
             lifted = {}
-            _keep_lifts(lineage.given, revoked, lifted)
+            _keep_reinstatements(lineage.given, revoked, lifted)
         # The coordinator could have shown its signers an old list, whose lift was undone since.
         lifted = {name: each for name, each in lifted.items() if name not in revoked}
     for each in keep:
@@ -185,7 +185,7 @@ def successor(
     return bulletin, sign_bulletin(bulletin, signers)
 
 
-def body_after_void(in_force: Bulletin, void: Bulletin) -> dict[str, object]:
+def body_after_rejected(in_force: Bulletin, void: Bulletin) -> dict[str, object]:
     """The entries in force, and the revocations of a complete list that the ledger lacks, but not its lifts.
 
     A coordinator that holds that list refuses a successor that leaves them out. To lift them would also end them where
@@ -193,7 +193,7 @@ def body_after_void(in_force: Bulletin, void: Bulletin) -> dict[str, object]:
     """
     revoked = {**Revocations.read(void).revoked, **Revocations.read(in_force).revoked}
     lifted: dict[tuple[str, str], Revocation] = {}
-    _keep_lifts(in_force, revoked, lifted)
+    _keep_reinstatements(in_force, revoked, lifted)
     # No one would cosign a list that keeps a date in the future.
     latest = max(in_force.issued_at, void.issued_at)
     revoked |= {name: replace(each, at=latest) for name, each in revoked.items() if each.at > latest + MAX_AHEAD}
@@ -207,7 +207,7 @@ def _body(revoked: dict[tuple[str, str], Revocation], lifted: dict[tuple[str, st
     }
 
 
-def _keep_lifts(
+def _keep_reinstatements(
     in_force: Bulletin, revoked: dict[tuple[str, str], Revocation], lifted: dict[tuple[str, str], Revocation]
 ) -> None:
     """Apply the lifts in force to the entries of a list that was not built on them.
@@ -224,7 +224,7 @@ def _keep_lifts(
         lifted[name] = lift
 
 
-async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
+async def fetch(connection: ClientConnection, profile: Profile) -> HeldRevocations:
     """Fetch the newest document of the coordinator and the ledger. Raises the errors of :func:`open_revocations`."""
     found = await connection.unary(connection.revocations.Get, pb.GetRevocationsRequest())
     try:
@@ -235,31 +235,31 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
             if error.reason in (Reason.SIGNATURE, Reason.SIGNATURE_MISSING):
                 error.next_step = f"If an operator has left, {_SIGN_AGAIN}."
             raise
-        return await _from_ledger(Changes(connection, profile), lapsed)
+        return await _from_ledger(ClusterChanges(connection, profile), lapsed)
     return await revocation_lists(connection, profile).newest(held)
 
 
 class RevocationLists:
     """Compares the operators' lists with the ledger, and enters them."""
 
-    def __init__(self, connection: Connection, profile: Profile) -> None:
+    def __init__(self, connection: ClientConnection, profile: Profile) -> None:
         self._connection = connection
         self._profile = profile
 
     async def newest(self, held: HeldRevocations) -> HeldRevocations:
         """The coordinator's list or the ledger's newer one, with what the custodians state."""
-        return await _with_ledger(Changes(self._connection, self._profile), self._profile, held)
+        return await _with_ledger(ClusterChanges(self._connection, self._profile), self._profile, held)
 
     async def hand_over(self, envelope: bytes, after: HeldRevocations | None) -> HeldRevocations:
         """See :func:`hand_over`."""
         return await hand_over(self._connection, self._profile, envelope, after)
 
 
-def revocation_lists(connection: Connection, profile: Profile) -> RevocationLists:
+def revocation_lists(connection: ClientConnection, profile: Profile) -> RevocationLists:
     return protocol_of(profile.roster).part(RevocationLists)(connection, profile)
 
 
-async def _with_ledger(changes: Changes, profile: Profile, held: HeldRevocations) -> HeldRevocations:
+async def _with_ledger(changes: ClusterChanges, profile: Profile, held: HeldRevocations) -> HeldRevocations:
     cluster_id, document = profile.roster.cluster_id, held.document
     # The next list would take over the entries of a pilot cluster with the same name and operators.
     if document is not None and not document.cluster_id and not await _was_upgraded(changes, profile):
@@ -301,7 +301,7 @@ def _of_earlier_operators(envelope: bytes, profile: Profile) -> Bulletin | None:
     return None
 
 
-async def _from_ledger(changes: Changes, lapsed: Bulletin) -> HeldRevocations:
+async def _from_ledger(changes: ClusterChanges, lapsed: Bulletin) -> HeldRevocations:
     """The ledger's list in place of the coordinator's, which former operators could invent. Raises ``NO_QUORUM``."""
     _LOG.warning("warning: the coordinator's list lacks signatures of the present operators: %s", _SIGN_AGAIN)
     reading = await changes.ask([_TOPIC], contents=True)
@@ -321,7 +321,7 @@ def _warn_of_other_entries(held: HeldRevocations) -> None:
         _LOG.warning("warning: the ledger lacks this signed change, which can enter with the next list: %s", line)
 
 
-async def _was_upgraded(changes: Changes, profile: Profile) -> bool:
+async def _was_upgraded(changes: ClusterChanges, profile: Profile) -> bool:
     """Whether the cluster has had a roster without an id. Raises ``NO_QUORUM`` if only the custodians could tell."""
     roster = profile.roster
     first = profile.earlier.get(roster.first_roster) if roster.first_roster else roster
@@ -342,7 +342,9 @@ def _only_restricts(held: HeldRevocations, after: HeldRevocations | None = None)
     return after.is_confirmed and old.revoked.keys() <= new.revoked.keys() and new.lifted.items() <= old.lifted.items()
 
 
-def _stated(held: HeldRevocations, statements: Statements, after: HeldRevocations | None = None) -> HeldRevocations:
+def _stated(
+    held: HeldRevocations, statements: LedgerStatements, after: HeldRevocations | None = None
+) -> HeldRevocations:
     """``held`` with what the custodians state, in place of what the coordinator reports."""
     document = held.document
     if document is None:  # a stale quorum could hide the first list
@@ -360,7 +362,7 @@ def _stated(held: HeldRevocations, statements: Statements, after: HeldRevocation
 
 
 async def hand_over(
-    connection: Connection, profile: Profile, envelope: bytes, after: HeldRevocations | None = None
+    connection: ClientConnection, profile: Profile, envelope: bytes, after: HeldRevocations | None = None
 ) -> HeldRevocations:
     """Have the document entered in the ledger, like every other change. The roster must have a cluster id.
 
@@ -374,19 +376,21 @@ async def hand_over(
         "Look at `keyquorum revoke list` later. If it is urgent, give the list in your profile's state/unconfirmed to"
         " each custodian's admin: `keyquorum-custodian install FILE --dir DIR`."
     )
-    changes, restricts = Changes(connection, profile), _only_restricts(held, after)
-    with Report(Needs.LEDGER, step, warns=False) as report:  # the caller gets the outcome with the list
+    changes, restricts = ClusterChanges(connection, profile), _only_restricts(held, after)
+    with CommandReport(
+        RequiredOutcome.LEDGER, step, warns=False
+    ) as report:  # the caller gets the outcome with the list
         reading = await report.enter_as_newest(changes, envelope, sent.name, _TOPIC, restricts=restricts)
     return _stated(replace(held, jobs=tuple(job[:26] for job in reading.stopped_jobs)), reading.statements, after)
 
 
-async def document_in(found: Claimed[pb.RevocationsState], profile: Profile) -> Bulletin | None:
+async def document_in(found: UnverifiedValue[pb.RevocationsState], profile: Profile) -> Bulletin | None:
     """The document in the coordinator's answer. Raises the errors of :func:`open_revocations`."""
     envelope = to_verify(found).document
     return await asyncio.to_thread(open_revocations, envelope, profile) if envelope else None
 
 
-def reported(claimed: Claimed[pb.RevocationsState], document: Bulletin | None) -> HeldRevocations:
+def reported(claimed: UnverifiedValue[pb.RevocationsState], document: Bulletin | None) -> HeldRevocations:
     """``document`` with what the coordinator reports about it."""
     found = shown(claimed)
     return HeldRevocations(

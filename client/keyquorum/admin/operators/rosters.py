@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from keyquorum.admin.operators.releases import oldest_release_after
+from keyquorum.admin.operators.releases import minimum_version_after
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.encoding.strict_json import kind_of
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -84,7 +84,7 @@ def assemble_roster(
         independent=tuple(witnesses),
         witnesses_needed=_needed(witnesses, witnesses_needed),
         # Without a ledger, nothing can decide.
-        oldest_release=oldest_release_after(None, oldest_release) if log_key or oldest_release else "",
+        oldest_release=minimum_version_after(None, oldest_release) if log_key or oldest_release else "",
     )
     return SignedRoster(roster, sign_roster(roster, signers))
 
@@ -177,7 +177,7 @@ def change_roster(
         version=current.version + 1,
         previous=current.digest,
         first_roster=current.cluster_id,
-        oldest_release=oldest_release_after(current, oldest_release),
+        oldest_release=minimum_version_after(current, oldest_release),
         issued_at=issued_at,
         expires_at=expires_at,
         custodians=tuple(entries.values()),

@@ -15,14 +15,14 @@ from keyquorum.cluster.heirs import steps_from
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.revocations import TARGETS, Revocations, require_revocable
-from keyquorum_core.subjects import MAX_FOUND, MAX_TEXT, Known, find, is_beginning, plain
+from keyquorum_core.subjects import MAX_FOUND, MAX_TEXT, KnownSubject, find, is_beginning, plain
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, part, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, part, shown, to_verify
 
 _LOG = logging.getLogger("keyquorum")
 
@@ -39,9 +39,11 @@ def typed(target: str, text: str) -> str:
 
 def known_here(profile: Profile, listed: Revocations, target: str, text: str) -> tuple[str, ...]:
     """What the text means by the profile's rosters, and by the entries of the verified list."""
-    known = [Known(subject) for kind, subject in (*listed.revoked, *listed.lifted) if kind == target]
+    known = [KnownSubject(subject) for kind, subject in (*listed.revoked, *listed.lifted) if kind == target]
     if target == "roster":
-        known += [Known(each.digest, (str(each.version),)) for each in (profile.roster, *profile.earlier.values())]
+        known += [
+            KnownSubject(each.digest, (str(each.version),)) for each in (profile.roster, *profile.earlier.values())
+        ]
     return unambiguous(target, text, find(text, known))
 
 
@@ -110,20 +112,22 @@ async def identity_with(session: Session, digest: str) -> PublicIdentity | None:
     sent = to_verify(await _ask_coordinator(session, "owner", digest)).owners[:MAX_FOUND]
     # An identity proves its own digests. Its name is the coordinator's choice, and can look like a digest.
     identities = (PublicIdentity.from_bytes(each.identity) for each in sent)
-    return next((each for each in identities if Known.owner(each).matches(digest)), None)
+    return next((each for each in identities if KnownSubject.owner(each).matches(digest)), None)
 
 
-async def claimed_owners(session: Session, text: str) -> Claimed[set[str]]:
+async def claimed_owners(session: Session, text: str) -> UnverifiedValue[set[str]]:
     """The fingerprints that the coordinator has for a name or a shortened digest. It can invent them."""
 
     def fingerprints(said: pb.FindSubjectResponse) -> set[str]:
-        known = (Known.owner(PublicIdentity.from_bytes(each.identity), each.name) for each in said.owners[:MAX_FOUND])
+        known = (
+            KnownSubject.owner(PublicIdentity.from_bytes(each.identity), each.name) for each in said.owners[:MAX_FOUND]
+        )
         return set(find(text, known))
 
     return part(await _ask_coordinator(session, "owner", text), fingerprints)
 
 
-def unverified(claimed: Claimed[set[str]], *known: str) -> str:
+def unverified(claimed: UnverifiedValue[set[str]], *known: str) -> str:
     """A sentence that offers these fingerprints, except the ``known`` ones. Empty if there are none."""
     others = ", ".join(sorted(shown(claimed) - set(known)))
     return others and f" The coordinator names {others}. That is NOT VERIFIED: compare it with your own records."
@@ -149,20 +153,20 @@ async def _warn_if_retired(session: Session, fingerprint: str) -> None:
         _LOG.warning("warning: no quorum states whether this identity is retired. If so, its grants and services go on")
 
 
-def _stated(statements: Statements, asked: str) -> tuple[str, ...] | None:
+def _stated(statements: LedgerStatements, asked: str) -> tuple[str, ...] | None:
     with suppress(UnavailableError):
         return statements.agreed(asked, lambda each: each.subjects)
     return None
 
 
-async def _ask_coordinator(session: Session, target: str, text: str) -> Claimed[pb.FindSubjectResponse]:
+async def _ask_coordinator(session: Session, target: str, text: str) -> UnverifiedValue[pb.FindSubjectResponse]:
     connection = session.connection("operator")
     try:
         return await connection.unary(connection.revocations.Find, pb.FindSubjectRequest(target=target, text=text))
     except KeyquorumError as error:
         if error.reason is not Reason.UNSUPPORTED:  # a coordinator of release 0.2
             raise
-        return as_claimed(pb.FindSubjectResponse())
+        return as_unverified(pb.FindSubjectResponse())
 
 
 def unambiguous(target: str, text: str, found: tuple[str, ...]) -> tuple[str, ...]:

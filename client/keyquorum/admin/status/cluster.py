@@ -15,15 +15,15 @@ from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.backups import BackupHealth, backup_health
 from keyquorum.admin.status.clocks import clock_findings
 from keyquorum.admin.status.ends import calendar_of
-from keyquorum.admin.status.findings import find, outlook_findings, stock_findings
-from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
+from keyquorum.admin.status.findings import dry_run_findings, find, reserve_findings
+from keyquorum.admin.status.health import CustodianHealth, DrillHistory, KeyHealth, LedgerHealth, RosterHealth
 from keyquorum.admin.status.keys import import_is_due, known_to_have_ended, unconfirmed_older
 from keyquorum.admin.status.prospects import Judged, ask, judge
-from keyquorum.admin.status.stated import Stated
+from keyquorum.admin.status.stated import StatusStatements
 from keyquorum.admin.status.verified import VerifiedEpochs
 from keyquorum.admin.status.workers import WorkerHealth, worker_findings, workers_health
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.files.known_keys import KnownKeys, Unconfirmed
 from keyquorum.cluster.keys import note_predecessors
 from keyquorum.cluster.profile import Profile
@@ -39,16 +39,16 @@ from keyquorum_runtime.outlook.findings import (
     Finding,
     State,
     admission_findings,
-    prospect_findings,
     quorum_findings,
     quota_findings,
+    readiness_findings,
     state_and_cause,
     storage_findings,
     workers_findings,
 )
 from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.outlook.storage import StorageFaults
-from keyquorum_runtime.rpc.claimed import as_claimed, shown
+from keyquorum_runtime.rpc.claimed import as_unverified, shown
 from keyquorum_runtime.tls.expiry import Expiry, own_expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
@@ -94,7 +94,7 @@ class ClusterStatus:
     ceremonies: tuple[CeremonyRecord, ...]
     """The running ceremonies, newest first."""
     ledger: LedgerHealth
-    drills: tuple[Drill, ...]
+    drills: tuple[DrillHistory, ...]
     findings: tuple[Finding, ...]
     """Problems that need attention: failures first, and causes before their consequences."""
     unconfirmed: tuple[Unconfirmed, ...] = ()
@@ -220,7 +220,7 @@ class ClusterStatus:
 
 
 async def cluster_status(
-    connection: Connection,
+    connection: ClientConnection,
     profile: Profile,
     *,
     now: int,
@@ -243,17 +243,19 @@ async def cluster_status(
     asked_under = profile.roster
     if protocol_of(profile.roster).by_ledger:
         reading, outlooks = await ask(
-            Changes(connection, profile), profile, last.lists, patient=patient, thorough=thorough
+            ClusterChanges(connection, profile), profile, last.lists, patient=patient, thorough=thorough
         )
         asked_under = profile.roster
-        stated = await asyncio.to_thread(Stated, profile.quorum, reading.statements, reading.attachments, last.lists)
+        stated = await asyncio.to_thread(
+            StatusStatements, profile.quorum, reading.statements, reading.attachments, last.lists
+        )
     certificates.follow(profile.roster.digest)
     last = certificates.last = await last.updated(message, connection, profile, certificates, stated, patient=patient)
     custodians, keys = last.custodians, last.keys
     reachable = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
     doubted, older, due = set[tuple[str, int]](), tuple[str, ...](), False
     if stated is not None and reachable:
-        given = Changes(connection, profile), profile, keys
+        given = ClusterChanges(connection, profile), profile, keys
         doubted, due = await asyncio.gather(unconfirmed_older(*given), import_is_due(*given))
         older = tuple(sorted({key.key_id for key in keys if (key.key_id, key.epoch) in doubted and not key.canary}))
     elif stated is not None:  # the coordinator can invent an outage
@@ -282,9 +284,9 @@ async def cluster_status(
         message.ledger.state[:16],
         message.ledger.problem[:2048],
     )
-    ceremonies = tuple(ceremony_record(as_claimed(each)) for each in message.ceremonies[:_MAX_CEREMONIES])
+    ceremonies = tuple(ceremony_record(as_unverified(each)) for each in message.ceremonies[:_MAX_CEREMONIES])
     drills = tuple(
-        Drill(each.kind[:32], each.last_passed, each.last_run, each.next_run) for each in message.drills[:64]
+        DrillHistory(each.kind[:32], each.last_passed, each.last_run, each.next_run) for each in message.drills[:64]
     )
     unconfirmed = await asyncio.to_thread(KnownKeys(profile.state_dir).unconfirmed)
     reserves = await asyncio.to_thread(levels, profile.state_dir)
@@ -321,9 +323,9 @@ async def cluster_status(
         *workers_findings(message.workers_obstacle),
         *_rival_at_coordinator(message.roster, profile.roster),
         *quota_findings(message.quotas),
-        *(() if stated is None else stock_findings(custodians, keys, profile.quorum, reserves)),
-        *prospect_findings(judged.prospects, now),
-        *outlook_findings(custodians, others, profile.quorum, now, message.quarantined[:100]),
+        *(() if stated is None else reserve_findings(custodians, keys, profile.quorum, reserves)),
+        *readiness_findings(judged.prospects, now),
+        *dry_run_findings(custodians, others, profile.quorum, now, message.quarantined[:100]),
         *clock_findings(custodians, profile.quorum, skew, max_skew),
         *(Finding(False, "collateral", warning[:1024]) for warning in message.collateral_warnings[:64]),
         *worker_findings(workers),

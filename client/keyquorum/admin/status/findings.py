@@ -8,10 +8,10 @@ from functools import cache
 from keyquorum.admin.operators.ceremonies import CeremonyRecord
 from keyquorum.admin.status.health import (
     CustodianHealth,
-    Drill,
+    DrillHistory,
     KeyHealth,
     LedgerHealth,
-    OperatorRecovery,
+    OperatorRecoveryNotice,
     RosterHealth,
 )
 from keyquorum.cluster.files.known_keys import Unconfirmed
@@ -51,7 +51,7 @@ def find(
     of_keys: Sequence[Finding],
     ceremonies: Sequence[CeremonyRecord],
     ledger: LedgerHealth,
-    drills: Sequence[Drill],
+    drills: Sequence[DrillHistory],
     unconfirmed: Sequence[Unconfirmed],
     unconfirmed_jobs: int,
 ) -> tuple[Finding, ...]:
@@ -128,7 +128,7 @@ def find(
     return in_causal_order(found)
 
 
-def outlook_findings(
+def dry_run_findings(
     custodians: Sequence[CustodianHealth],
     calendar: Sequence[CalendarEntry],
     quorum: Quorum,
@@ -186,7 +186,7 @@ def outlook_findings(
         yield Finding(False, "simulated hardware", text, verified=signed)
 
 
-def stock_findings(
+def reserve_findings(
     custodians: Sequence[CustodianHealth], keys: Sequence[KeyHealth], quorum: Quorum, reserves: Sequence[Level]
 ) -> Iterator[Finding]:
     """A warning while the custodians that serve can decrypt small secrets, but cannot confirm a new slot."""
@@ -327,7 +327,7 @@ def _of_custodian(custodian: CustodianHealth, version: str, roster: RosterHealth
         yield Finding(False, custodian.custodian, _announced(custodian.operator_recovery), verified=custodian.verified)
 
 
-def _announced(recovery: OperatorRecovery) -> str:
+def _announced(recovery: OperatorRecoveryNotice) -> str:
     when = (
         "has signed their roster" if recovery.signed_at else f"may sign their roster at {utc(recovery.signable_at)} UTC"
     )

@@ -17,7 +17,7 @@ from keyquorum_runtime.outlook.serving import PAUSED, backup_lacks, in_words, is
 
 
 @dataclass(frozen=True, slots=True)
-class OperatorRecovery:
+class OperatorRecoveryNotice:
     """A custodian's announcement of new operators, because the current ones have lost their keys.
 
     The custodian may sign the new operators' roster from ``signable_at`` on. Times are unix seconds. ``signed_at`` is 0
@@ -74,7 +74,7 @@ class CustodianHealth:
     trusts_development_hardware: bool = False
     holds: Mapping[tuple[str, int], str] = field(default_factory=dict)
     """The epochs whose seeds it holds, as certificate digests by key id and epoch."""
-    operator_recovery: OperatorRecovery | None = None
+    operator_recovery: OperatorRecoveryNotice | None = None
     ledger_warnings: tuple[str, ...] = ()
     """Its warnings to its own admin about rosters, new ledgers and its disk."""
     verified: bool = False
@@ -166,9 +166,9 @@ def custodian_health(entry: RosterCustodian, said: pb.CustodianStatus | None, no
     )
 
 
-def _recovery(described: custodian_pb2.DescribeResponse) -> OperatorRecovery:
+def _recovery(described: custodian_pb2.DescribeResponse) -> OperatorRecoveryNotice:
     said = described.operator_recovery
-    return OperatorRecovery(
+    return OperatorRecoveryNotice(
         said.roster_digest[:64],
         tuple(line[:256] for line in said.differences[:256]),
         said.announced_at,
@@ -287,7 +287,7 @@ class LedgerHealth:
 
 
 @dataclass(frozen=True, slots=True)
-class Drill:
+class DrillHistory:
     """The last and next runs of one kind of drill. Times are unix seconds, 0 for never."""
 
     kind: str

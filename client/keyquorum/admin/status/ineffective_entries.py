@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from keyquorum.admin.status.health import CustodianHealth
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum_core.subjects import INEFFECTIVE_SUBJECT, INEFFECTIVE_WARNING
 from keyquorum_runtime.outlook.findings import Finding
 
 
-async def entry_findings(changes: Changes, custodians: Iterable[CustodianHealth]) -> list[Finding]:
+async def entry_findings(changes: ClusterChanges, custodians: Iterable[CustodianHealth]) -> list[Finding]:
     """Asks for the entries if a custodian's public warning says that there are some."""
     if not any(INEFFECTIVE_WARNING in custodian.ledger_warnings for custodian in custodians):
         return []

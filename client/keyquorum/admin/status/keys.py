@@ -13,10 +13,10 @@ from functools import lru_cache
 from keyquorum.admin.status.findings import idle_findings, key_findings
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth, custodian_health
 from keyquorum.admin.status.replaced import replaced_findings, with_replaced
-from keyquorum.admin.status.stated import Stated
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.held_epochs import Listed, StatedEpoch
+from keyquorum.admin.status.stated import StatusStatements
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
+from keyquorum.cluster.held_epochs import EpochList, StatedEpoch
 from keyquorum.cluster.keys import KeyRecord, fetch_epochs, is_imported_as_newest, may_be_older, unproven
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.uses import some_of
@@ -51,7 +51,7 @@ class KeysStatus:
     findings: tuple[Finding, ...] = ()
     settled: bool = False
     """Whether the keys' health changes only with the digest and with the custodians that serve."""
-    lists: Mapping[str, Listed] = field(default_factory=dict)
+    lists: Mapping[str, EpochList] = field(default_factory=dict)
     """The custodians' signed lists of epochs, by digest. They are not sent again."""
     list_of: Mapping[str, str] = field(default_factory=dict)
     basis: tuple[str, frozenset[str]] = ("", frozenset())
@@ -60,10 +60,10 @@ class KeysStatus:
     async def updated(
         self,
         message: pb.ClusterStatusResponse,
-        connection: Connection,
+        connection: ClientConnection,
         profile: Profile,
         certificates: MutableMapping[str, KeyRecord],
-        stated: Stated | None,
+        stated: StatusStatements | None,
         *,
         patient: bool,
     ) -> KeysStatus:
@@ -192,7 +192,7 @@ def known_to_have_ended(profile: Profile, keys: Sequence[KeyHealth]) -> dict[tup
 
 
 async def unconfirmed_older(
-    changes: Changes | None, profile: Profile, keys: Sequence[KeyHealth]
+    changes: ClusterChanges | None, profile: Profile, keys: Sequence[KeyHealth]
 ) -> set[tuple[str, int]]:
     """The active epochs that may be from before the upgrade, unless a quorum states them as their keys' newest.
 
@@ -218,7 +218,7 @@ async def unconfirmed_older(
     return doubted
 
 
-async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHealth]) -> bool:
+async def import_is_due(changes: ClusterChanges, profile: Profile, keys: Sequence[KeyHealth]) -> bool:
     """Whether there may be epochs from before the upgrade, and no quorum states that the ledger has imported them."""
     # The list of keys cannot tell: the coordinator and a liar could leave the older ones out.
     if profile.roster_of(profile.roster.cluster_id).version == 1:

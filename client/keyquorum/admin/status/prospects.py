@@ -10,12 +10,19 @@ from itertools import islice
 from typing import Final
 
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
-from keyquorum.cluster.changes import Changes, Reading
+from keyquorum.cluster.changes import ClusterChanges, Reading
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.outlook.calendar import CalendarEntry, of_undecided
-from keyquorum_runtime.outlook.prospects import Circumstances, Outlooks, Prospect, ServedEpoch, Verdict, own_ends
+from keyquorum_runtime.outlook.calendar import CalendarEntry, of_pending
+from keyquorum_runtime.outlook.prospects import (
+    CustodianVerdict,
+    DryRuns,
+    Prospect,
+    ReadinessContext,
+    ServedEpoch,
+    own_expiries,
+)
 from keyquorum_runtime.outlook.storage import StorageFaults
 from keyquorum_runtime.outlook.subjects import MAX_CLASSIFICATIONS
 
@@ -33,8 +40,8 @@ class Judged:
 
 
 async def ask(
-    changes: Changes, profile: Profile, known: Iterable[str], *, patient: bool, thorough: bool = False
-) -> tuple[Reading, Outlooks]:
+    changes: ClusterChanges, profile: Profile, known: Iterable[str], *, patient: bool, thorough: bool = False
+) -> tuple[Reading, DryRuns]:
     """The custodians' statements. With ``patient``, it asks again for a while if only a few verdicts are missing, and
     with ``thorough`` also if many are."""
     known, deadline = tuple(known), time.monotonic() + _PATIENCE_SECONDS
@@ -42,7 +49,7 @@ async def ask(
     while True:
         reading = await changes.status(known, patient=patient)
         given = profile.roster, reading.statements, reading.attachments, reading.subjects
-        outlooks = await asyncio.to_thread(Outlooks, *given)
+        outlooks = await asyncio.to_thread(DryRuns, *given)
         owed.append(outlooks.pending)
         stuck = len(owed) > 2 and owed[-1] >= owed[-3]
         is_worth_waiting = patient and outlooks.pending and (thorough or outlooks.pending <= _FEW_VERDICTS)
@@ -52,7 +59,7 @@ async def ask(
 
 
 def judge(
-    outlooks: Outlooks,
+    outlooks: DryRuns,
     custodians: Sequence[CustodianHealth],
     keys: Sequence[KeyHealth],
     message: pb.ClusterStatusResponse,
@@ -71,8 +78,10 @@ def judge(
     }
     witnesses = [each.name for each in message.ledger.witnesses[:64] if each.cosigned_at and not each.problem]
     witnesses = [name for name in witnesses if all(name != each.custodian for each in custodians)]
-    admission = Verdict.of_coordinator(message.refuses_jobs, map(CalendarEntry.read, message.ends[:256]))
+    admission = CustodianVerdict.of_coordinator(message.refuses_jobs, map(CalendarEntry.read, message.ends[:256]))
     refusals = dict(islice(message.refuses_classifications.items(), MAX_CLASSIFICATIONS))
-    given = Circumstances(epochs, absent, witnesses, admission, refusals, StorageFaults.read(message), previous_rules)
+    given = ReadinessContext(
+        epochs, absent, witnesses, admission, refusals, StorageFaults.read(message), previous_rules
+    )
     prospects = outlooks.prospects(given)
-    return Judged(prospects, (*own_ends(prospects), *of_undecided(outlooks.undecided_ends(witnesses))))
+    return Judged(prospects, (*own_expiries(prospects), *of_pending(outlooks.pending_expiries(witnesses))))

@@ -6,12 +6,12 @@ import time
 from dataclasses import replace
 
 from keyquorum.admin.status.health import CustodianHealth, custodian_health
-from keyquorum.cluster.held_epochs import HeldEpochs
+from keyquorum.cluster.held_epochs import EpochListings
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 
-class Stated(HeldEpochs):
+class StatusStatements(EpochListings):
     """The custodians' answers to a question about their status."""
 
     @property

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import utc
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -68,7 +68,7 @@ class WorkerInfo:
         return asdict(self)
 
 
-async def list_workers(connection: Connection) -> tuple[WorkerInfo, ...]:
+async def list_workers(connection: ClientConnection) -> tuple[WorkerInfo, ...]:
     """The workers that are connected to the coordinator, by name."""
     found: list[WorkerInfo] = []
     while True:

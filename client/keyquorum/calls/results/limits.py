@@ -66,7 +66,7 @@ def check_opcodes(data: bytes | memoryview) -> None:
     raise ValueError("this is no pickle of a value")
 
 
-class Budget:
+class CopyBudget:
     """Counts what the reader copies. A pickle can name one large part many times, or a long range by its ends."""
 
     def __init__(self, received_bytes: int) -> None:

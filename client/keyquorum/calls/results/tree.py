@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 
 from keyquorum.calls.results import libraries, tables
 from keyquorum.calls.results.classes import Classes, fill, has_active_methods, needs_pickle
-from keyquorum.calls.results.limits import Budget, check_opcodes
+from keyquorum.calls.results.limits import CopyBudget, check_opcodes
 from keyquorum.calls.writer import PLAIN_CLASSES
 
 WRITERS: Final = ("keyquorum_calls.writer", "keyquorum.calls.writer")
@@ -63,7 +63,7 @@ class _NodeUnpickler(ArrayUnpickler):
     def __init__(self, data: bytes | memoryview, buffers: list[memoryview]) -> None:
         super().__init__(io.BytesIO(data), buffers=buffers)
         self.has_nodes = False
-        self.budget = Budget(len(data) + sum(map(len, buffers)))
+        self.budget = CopyBudget(len(data) + sum(map(len, buffers)))
         self.stand_ins: dict[Callable[..., object], type] = {}
         """The class behind each function that the pickle has got in its place."""
 
@@ -119,7 +119,7 @@ def read_data(data: bytes | memoryview, buffers: Iterable[memoryview] = ()) -> A
 class _Builder:
     """The second pass. Shared objects stay shared, and mutable containers are changed in place."""
 
-    def __init__(self, budget: Budget, stand_ins: dict[Callable[..., object], type]) -> None:
+    def __init__(self, budget: CopyBudget, stand_ins: dict[Callable[..., object], type]) -> None:
         self._budget = budget
         self._stand_ins = stand_ins
         self._classes = forms_with(Classes())

@@ -21,7 +21,7 @@ from keyquorum_runtime.terminal.durations import duration_option
 from keyquorum_runtime.waiting import set_within
 
 if TYPE_CHECKING:
-    from keyquorum.admin.audit.events import Event
+    from keyquorum.admin.audit.events import MonitorEvent
     from keyquorum.admin.audit.watch import Monitor
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum_core.ledger.log_trust import LogTrust
@@ -221,7 +221,7 @@ class _Voice:
         self._before, self._now = self._now, set()
         self._unchecked = False
 
-    def say(self, event: Event) -> None:
+    def say(self, event: MonitorEvent) -> None:
         self._alarm |= event.alarm
         self._unchecked |= event.kind == "unreachable"
         name = (str(event.kind), event.message)
@@ -240,7 +240,7 @@ class _Voice:
 
 async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch_up: Callable[[], None]) -> None:
     """Checks the log again and again until a signal stops it. Without an interval, checks it once."""
-    from keyquorum.admin.audit.events import Event, EventKind
+    from keyquorum.admin.audit.events import EventKind, MonitorEvent
 
     stop = stop_event()
     first = True
@@ -254,7 +254,7 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch
             looking.cancel()
             await asyncio.gather(looking, return_exceptions=True)
             if interval is None:  # the log could answer slowly until a scheduler stops the check
-                voice.say(Event(EventKind.UNREACHABLE, int(time.time()), "stopped before the log was checked"))
+                voice.say(MonitorEvent(EventKind.UNREACHABLE, int(time.time()), "stopped before the log was checked"))
             return
         stopping.cancel()
         looking.result()
@@ -270,7 +270,7 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch
 
 
 async def _look(monitor: Monitor, voice: _Voice, first: bool) -> None:
-    from keyquorum.admin.audit.events import Event, EventKind
+    from keyquorum.admin.audit.events import EventKind, MonitorEvent
 
     try:
         if not first:
@@ -282,4 +282,4 @@ async def _look(monitor: Monitor, voice: _Voice, first: bool) -> None:
         if first:  # so that the command ends with the error
             raise
         message = f"{error.reason}: {error.message}"
-        voice.say(Event(EventKind.REFUSED, int(time.time()), message, {"error": error.as_dict()}, standing=True))
+        voice.say(MonitorEvent(EventKind.REFUSED, int(time.time()), message, {"error": error.as_dict()}, standing=True))

@@ -16,7 +16,7 @@ from keyquorum_runtime.rpc.claimed import to_verify
 from keyquorum_runtime.terminal.durations import duration_option
 
 if TYPE_CHECKING:
-    from keyquorum.admin.audit.exposure import Exposed, Releases, Suspect
+    from keyquorum.admin.audit.exposure import Exposed, Suspect, WorkerReleases
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum.cluster.ledger.trust import Auditor
     from keyquorum_core.attestation.inventory import Inventory
@@ -61,12 +61,12 @@ def exposure(
 
     Exit status: 0 the list is complete, 1 an error, 2 wrong usage, 3 the list may lack releases.
     """
-    from keyquorum.admin.audit.exposure import Releases, Suspect
-    from keyquorum.cluster.ledger.decision import Decision, look_for_decision
+    from keyquorum.admin.audit.exposure import Suspect, WorkerReleases
+    from keyquorum.cluster.ledger.decision import CommitStatus, look_for_decision
     from keyquorum.cluster.ledger.verification import verify_log
 
     now = int(time.time())
-    releases = Releases(auditor.moment(begin, now, "--from"))
+    releases = WorkerReleases(auditor.moment(begin, now, "--from"))
     if releases.begin > now:
         raise typer.BadParameter("this time is in the future", param_hint="--from")
     auditor.follow_roster(log, profile, roster)
@@ -74,7 +74,7 @@ def exposure(
     inventories = _inventories(inventory or [], profile if roster is None else None)
     suspect = Suspect.named(machine, inventories)
 
-    async def read(source: LogSource) -> tuple[QuorumCheckpoint, Decision, list[Exposed]]:
+    async def read(source: LogSource) -> tuple[QuorumCheckpoint, CommitStatus, list[Exposed]]:
         latest = (await verify_log(source, who.trust, leaves=releases.add, patience=wait)).latest
         decision = await look_for_decision(
             source, who.trust, latest.signed, now=int(time.time()), max_age=max_age, leaves=releases.add
@@ -132,10 +132,10 @@ def _inventories(files: list[Path], profile: Path | None) -> list[Inventory]:
     return [read_as(INVENTORY, each, None) for each in documents]
 
 
-async def _find(releases: Releases, suspect: Suspect, profile: Path | None) -> list[Exposed]:
+async def _find(releases: WorkerReleases, suspect: Suspect, profile: Path | None) -> list[Exposed]:
     """Gets the evidence from the profile's coordinator. Evidence that does not come counts as withheld."""
     from keyquorum.admin.audit.exposure import exposure
-    from keyquorum.cluster.connection import Connection
+    from keyquorum.cluster.connection import ClientConnection
     from keyquorum.cluster.profile import load_profile
     from keyquorum_protos.v1.coordinator_pb2 import GetEvidenceRequest
 
@@ -144,7 +144,7 @@ async def _find(releases: Releases, suspect: Suspect, profile: Path | None) -> l
         problems.append("only a profile can ask the coordinator for it")
     else:
         loaded = load_profile(profile)
-        connection = Connection(loaded, loaded.principal("operator" if loaded.owner is None else "owner").tls)
+        connection = ClientConnection(loaded, loaded.principal("operator" if loaded.owner is None else "owner").tls)
 
     async def fetch(digest: str) -> bytes:
         if connection is None or problems:
@@ -166,7 +166,7 @@ async def _find(releases: Releases, suspect: Suspect, profile: Path | None) -> l
     return found
 
 
-def _gaps(releases: Releases, who: Auditor, doubt: str, *, fresh: bool) -> list[str]:
+def _gaps(releases: WorkerReleases, who: Auditor, doubt: str, *, fresh: bool) -> list[str]:
     gaps = []
     if doubt and not fresh:
         gaps.append(f"{doubt}, so the log may be one side of a fork")

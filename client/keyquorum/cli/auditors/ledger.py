@@ -14,9 +14,9 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.terminal.durations import duration_option
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.ledger.decision import Decision
+    from keyquorum.cluster.ledger.decision import CommitStatus
     from keyquorum.cluster.ledger.source import LogSource
-    from keyquorum.cluster.ledger.verification import Verified
+    from keyquorum.cluster.ledger.verification import VerifiedLog
     from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 
 
@@ -56,7 +56,7 @@ def checkpoint(
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
     oldest, now = _oldest(max_age), int(time.time())
 
-    async def read(source: LogSource) -> tuple[QuorumCheckpoint, Decision]:
+    async def read(source: LogSource) -> tuple[QuorumCheckpoint, CommitStatus]:
         latest = await latest_checkpoint(source, who.trust, oldest=oldest, patience=wait)
         return latest, await auditor.decision_of(source, who, latest, now, max_decision_age)
 
@@ -131,7 +131,7 @@ def verify(
     oldest, started = 0 if max_age is None else moment - max_age, time.monotonic()
     with bars() as report:
 
-        async def read(source: LogSource) -> tuple[Verified, Decision]:
+        async def read(source: LogSource) -> tuple[VerifiedLog, CommitStatus]:
             done = await verify_log(
                 source,
                 who.trust,

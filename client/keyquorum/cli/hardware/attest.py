@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from keyquorum.admin.operators.bulletins import Trusted
     from keyquorum_core.attestation.inventory import Inventory
     from keyquorum_core.attestation.reference import ReferenceValues
-    from keyquorum_core.offline.verdicts.verdict import Verdict
+    from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict
 
 T = TypeVar("T")
 
@@ -118,7 +118,7 @@ def verify(
         raise typer.Exit(1)
 
 
-def _print(verdict: Verdict, explain: bool) -> None:
+def _print(verdict: EvidenceVerdict, explain: bool) -> None:
     output.line(f"{verdict.type}: {'acceptable' if verdict.ok else 'refused'}")
     output.line(f"  genuine: {'yes' if verdict.verified else 'no'}")
     if verdict.reason:
@@ -148,7 +148,7 @@ def _judge(
     enrolled: list[bytes],
     now: int,
     expected: bytes | None,
-) -> Verdict:
+) -> EvidenceVerdict:
     # Imports are in the branches so that only the code of one vendor is loaded.
     if kind == "sev-snp":
         from keyquorum_core.offline.verdicts.verdict import judge_sev_snp

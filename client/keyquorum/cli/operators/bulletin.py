@@ -289,9 +289,9 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
         ),
     )
     if made.kind == "transfer":
-        from keyquorum_core.changes.transfers import Transfer
+        from keyquorum_core.changes.transfers import OwnerTransfer
 
-        found = Transfer.read(made)
+        found = OwnerTransfer.read(made)
         output.line(f"This is {found.words()}.")
         output.table("", ("", ""), (("retires", found.identity.fingerprint), ("heir", found.heir_fingerprint or "-")))
         if found.heir and found.by_operators:

@@ -212,9 +212,9 @@ def _unconfirmed(
 
     Both lists are empty if custodians have stated their decision."""
     from keyquorum.admin.inbox.custodians import SLOTS
-    from keyquorum.cluster.report import Needs
+    from keyquorum.cluster.report import RequiredOutcome
 
-    if unchanged is None or Needs.DECISION.is_met_by(unchanged):
+    if unchanged is None or RequiredOutcome.DECISION.is_met_by(unchanged):
         return [], []
     slots = {"roster", *SLOTS} - {each.slot for each in planned}
     kept = filter(None, map(view.base, sorted(slots)))
@@ -229,7 +229,7 @@ def _unchanged(
     """Proves the documents that the plan leaves alone. A stale quorum could hide a newer one, and the board a newer
     roster. None if there are none, or if the ledger decides nothing."""
     from keyquorum.admin.inbox.custodians import SLOTS
-    from keyquorum.cluster.report import Needs, not_known, weakest
+    from keyquorum.cluster.report import RequiredOutcome, not_known, weakest
     from keyquorum_core.times import utc
 
     if not (view.register.roster and view.register.roster.cluster_id):
@@ -247,15 +247,17 @@ def _unchanged(
     replaced = _replaced(view.register.roster, planned)
     titles: dict[str, list[str]] = {}  # one absent custodian affects all documents in the same way
     for digest, found in outcomes.items():
-        if digest in compared and not (quiet or Needs.EVERYONE.is_met_by(found)):
+        if digest in compared and not (quiet or RequiredOutcome.EVERYONE.is_met_by(found)):
             age = f" No later one was committed before {utc(found.as_of)} UTC." if found.as_of else ""
-            is_expected = Needs.DECISION.is_met_by(found) and found.missing.keys() <= replaced
+            is_expected = RequiredOutcome.DECISION.is_met_by(found) and found.missing.keys() <= replaced
             why = " That is expected, because this plan replaces their keys." if is_expected else ""
             titles.setdefault(f"{', '.join(sorted(found.missing))}.{age}{why}", []).append(compared[digest].title)
     for who, some in titles.items():
         output.note(f"NOT CONFIRMED: {', '.join(some)} may not be the version in force. Not stated by: {who}")
     # The notes above name the custodians that are only away.
-    doubted = [slot for slot, found in outcomes.items() if slot in SLOTS and not Needs.DECISION.is_met_by(found)]
+    doubted = [
+        slot for slot, found in outcomes.items() if slot in SLOTS and not RequiredOutcome.DECISION.is_met_by(found)
+    ]
     if doubted and not quiet:
         output.note(f"NOT CONFIRMED: the ledger may have documents that this plan has not seen: {', '.join(doubted)}.")
     return weakest(*outcomes.values()) if outcomes else None
@@ -291,14 +293,14 @@ def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
 
 
 def _warn_of_needed_newcomers(before: Roster, after: Roster) -> None:
-    from keyquorum_core.deciding import is_deciding
+    from keyquorum_core.deciding import is_commit_quorum
 
     present = {custodian.id for custodian in before.custodians}
     staying = [custodian.id for custodian in after.custodians if custodian.id in present]
     new = [
         f"{custodian.id} at {custodian.shown_address}" for custodian in after.custodians if custodian.id not in present
     ]
-    if new and not after.independent and not is_deciding(after.quorum_of(), staying):
+    if new and not after.independent and not is_commit_quorum(after.quorum_of(), staying):
         output.note(
             f"WARNING: under the new rule, {', '.join(staying)} alone cannot commit changes. Before you sign, check"
             f" that the coordinator can reach {', '.join(new)}. Otherwise pushes and grants fail at once, and all"
@@ -308,11 +310,11 @@ def _warn_of_needed_newcomers(before: Roster, after: Roster) -> None:
 
 def _of_admins(before: Roster, after: Roster) -> Iterator[str]:
     """What custodians' admins must do before the ledger decides this roster (docs/guides/operator/rosters.md)."""
-    from keyquorum_core.deciding import is_deciding
+    from keyquorum_core.deciding import is_commit_quorum
 
     keys = {each.id: each.witness_key for each in after.custodians}
     remaining = [each.id for each in before.custodians if keys.get(each.id) == each.witness_key]
-    if before.cluster_id and not before.independent and not is_deciding(before.quorum_of(), remaining):
+    if before.cluster_id and not before.independent and not is_commit_quorum(before.quorum_of(), remaining):
         left = ", ".join(each.id for each in before.custodians if each.id not in remaining)
         is_alone = len(remaining) == len(before.custodians) - 1
         admins = ", ".join(remaining if is_alone else sorted(keys))

@@ -14,8 +14,8 @@ from keyquorum.cli.ui import output
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
-    from keyquorum.admin.collateral.issuer_keys import Delivery
-    from keyquorum.admin.collateral.refresh import Round
+    from keyquorum.admin.collateral.issuer_keys import DeliveredKeySet
+    from keyquorum.admin.collateral.refresh import RefreshRound
     from keyquorum_core.crypto.signing import Identity
 
 
@@ -47,7 +47,7 @@ def refresh(
     If a vendor's server fails, the old files stay in use and the exit status is 1. With --every, the command tries
     again in its next round.
     """
-    from keyquorum.admin.collateral.folder import Folder
+    from keyquorum.admin.collateral.folder import CollateralFolder
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum.cluster.files.locking import exclusive
     from keyquorum.cluster.profile import load_profile
@@ -56,7 +56,7 @@ def refresh(
     pause = duration(every or "never")
     profile = output.needs_profile(profile)
     principal = load_profile(profile).principal("operator")
-    with exclusive(Folder(folder).files, "refresh of collateral"):
+    with exclusive(CollateralFolder(folder).files, "refresh of collateral"):
         signer = unlock(
             principal.key_file, "operator", principal.name, output.passphrase_source(passphrase_file)
         ).identity
@@ -72,17 +72,17 @@ def refresh(
     raise typer.Exit(bool(done.problems))
 
 
-def _round(profile_file: Path, path: Path, signer: Identity, *, force: bool, delivery: bool) -> Round:
+def _round(profile_file: Path, path: Path, signer: Identity, *, force: bool, delivery: bool) -> RefreshRound:
     """Reads the settings and the roster again, so that a running service notices changes."""
     from keyquorum.admin.collateral.delivery import exchange
-    from keyquorum.admin.collateral.folder import Folder
-    from keyquorum.admin.collateral.refresh import Round
+    from keyquorum.admin.collateral.folder import CollateralFolder
+    from keyquorum.admin.collateral.refresh import RefreshRound
     from keyquorum.admin.collateral.web import Web
     from keyquorum.cluster.profile import load_profile
     from keyquorum_core.collateral.bundle import Signers
 
-    profile, folder = load_profile(profile_file), Folder(path)
-    made = Round(folder, Web(folder), signer, Signers.of(profile.roster), force=force)
+    profile, folder = load_profile(profile_file), CollateralFolder(path)
+    made = RefreshRound(folder, Web(folder), signer, Signers.of(profile.roster), force=force)
 
     def call(*, publish: bool) -> None:
         try:
@@ -96,7 +96,7 @@ def _round(profile_file: Path, path: Path, signer: Identity, *, force: bool, del
     return made
 
 
-def _show(done: Round, as_json: bool) -> None:
+def _show(done: RefreshRound, as_json: bool) -> None:
     from keyquorum_core.attestation.formats.collateral_files import span_of
 
     spans = {name: span_of(name, data) for name, data in sorted(done.files.items())}
@@ -119,10 +119,10 @@ def deliver(folder: FolderArgument, profile: output.ProfileOption = None, as_jso
     command and `refresh --no-deliver`.
     """
     from keyquorum.admin.collateral.delivery import exchange
-    from keyquorum.admin.collateral.folder import Folder
+    from keyquorum.admin.collateral.folder import CollateralFolder
     from keyquorum.cluster.profile import load_profile
 
-    opened = Folder(folder)
+    opened = CollateralFolder(folder)
     refused = asyncio.run(exchange(load_profile(output.needs_profile(profile)), opened, publish=True))
     count = sum(each.name not in refused for each in opened.bundles.glob("*.json"))
     if as_json:
@@ -170,7 +170,7 @@ def issuer(
     days. With --every, the command retries a failure in its next round.
     """
     from keyquorum.admin.collateral.issuer_keys import refresh_issuer
-    from keyquorum.admin.collateral.key_sets import Access
+    from keyquorum.admin.collateral.key_sets import IssuerAccess
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum.cluster.profile import load_profile
     from keyquorum_runtime.terminal.durations import duration
@@ -179,7 +179,7 @@ def issuer(
     profile = output.needs_profile(profile)
     principal = load_profile(profile).principal("operator")
     signer = unlock(principal.key_file, "operator", principal.name, output.passphrase_source(passphrase_file)).identity
-    access = Access(token_file, ca)
+    access = IssuerAccess(token_file, ca)
     while True:
         try:
             done = asyncio.run(refresh_issuer(load_profile(profile), signer, name, url, keys, access, forget=forget))
@@ -196,7 +196,7 @@ def issuer(
         time.sleep(pause)
 
 
-def _show_delivery(delivery: Delivery, as_json: bool) -> None:
+def _show_delivery(delivery: DeliveredKeySet, as_json: bool) -> None:
     key_set = delivery.key_set
     retired = sum(bool(each.retired_at) for each in key_set.keys)
     current = len(key_set.keys) - retired

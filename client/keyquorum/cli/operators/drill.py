@@ -20,7 +20,7 @@ from keyquorum_runtime.terminal.durations import in_words
 if TYPE_CHECKING:
     from keyquorum.admin.operators.drills import DrillState, FinishedDrill
     from keyquorum.sync import Client
-    from keyquorum_core.drill_report import DrillReport, Moment, Part
+    from keyquorum_core.drill_report import DrillPart, DrillReport, Moment
 
 
 _Key = Annotated[str, typer.Option(help="Id of the canary key.")]
@@ -280,7 +280,7 @@ def _show_report(report: DrillReport) -> None:
                 )
 
 
-def _part(part: Part) -> tuple[str, ...]:
+def _part(part: DrillPart) -> tuple[str, ...]:
     good = sum(check.passed for check in part.checks)
     return (
         part.kind,

@@ -131,7 +131,7 @@ def _move_to(
 ) -> None:
     from keyquorum.admin.inbox.successor import Admission, point_profile, renew_profile, with_words
     from keyquorum.cluster.profile import load_profile
-    from keyquorum_runtime.joining.dialogue import ask_for_words, say, wait_for
+    from keyquorum_runtime.joining.dialogue import ask_for_phrase, say, wait_for
     from keyquorum_runtime.joining.member import Member, check_same
 
     own = Member(profile.parent).request
@@ -145,7 +145,7 @@ def _move_to(
                 " replaces the present one."
             )
             prompt = "Type the fingerprint phrase that its admin reads to you on the telephone:"
-            request = with_words(successor, words or ask_for_words(prompt, "the new coordinator"))
+            request = with_words(successor, words or ask_for_phrase(prompt, "the new coordinator"))
         point_profile(profile, successor, request)
         with inbox_of(profile, passphrase_file) as inbox:
             say(f"Read this fingerprint phrase to the new coordinator's admin:\n\n  {inbox.words}\n")
@@ -364,10 +364,12 @@ def show_state(item: Item, outcomes: dict[str, Confirmation], *, unchanged: bool
         f"{item.title}: {item.state}. {signed}." + (f" Signatures missing: {item.missing}." * bool(item.missing))
     )
     if item.digest in outcomes:
-        from keyquorum.cluster.report import Needs, in_words, left_open, review_steps
+        from keyquorum.cluster.report import RequiredOutcome, in_words, left_open, review_steps
         from keyquorum_core.changes.agreement import HELD_BACK
 
-        again = " Ask again with `keyquorum sign --all`." * (not Needs.DECISION.is_met_by(outcomes[item.digest]))
+        again = " Ask again with `keyquorum sign --all`." * (
+            not RequiredOutcome.DECISION.is_met_by(outcomes[item.digest])
+        )
         # A stale quorum could hide a later version.
         caveat = left_open(outcomes[item.digest]) if unchanged else ""
         output.detail(f"  It {in_words(outcomes[item.digest])}{caveat}.{again}")

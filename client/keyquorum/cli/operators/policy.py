@@ -14,7 +14,7 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.terminal.durations import expires_option
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.policies import Source
+    from keyquorum.admin.operators.policies import PolicySource
     from keyquorum_core.offline.policy.scenarios import Scenario
     from keyquorum_core.policy.explain import Explanation
 
@@ -87,7 +87,7 @@ def run_scenarios(policies: _Policies, scenarios: _Table = None, as_json: output
         raise typer.Exit(1)
 
 
-def _scenarios(source: Source, tables: list[Path] | None) -> tuple[Scenario, ...]:
+def _scenarios(source: PolicySource, tables: list[Path] | None) -> tuple[Scenario, ...]:
     from keyquorum.admin.operators.policies import SETS, load_scenarios, set_scenarios
 
     if not tables and source.name in SETS:

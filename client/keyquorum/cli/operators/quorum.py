@@ -14,7 +14,7 @@ from keyquorum.cli.ui.lists import by_name
 from keyquorum_runtime.terminal.wrapping import echo
 
 if TYPE_CHECKING:
-    from keyquorum_core.deciding import Decisions
+    from keyquorum_core.deciding import CommitQuorums
 
 _ANY_COUNTRY = "CH"
 """Stands in for unknown jurisdictions, and is never shown."""
@@ -131,7 +131,7 @@ def _from_declaration(declaration: Mapping[str, Any], options: Sequence[str]) ->
     return {"custodians": custodians, "quorum": rule}, bool(countries)
 
 
-def show_limits(decided: Decisions) -> None:
+def show_limits(decided: CommitQuorums) -> None:
     """Prints a warning for each guarantee that the quorum rule does not give."""
     for limit in decided.limits:
         output.note(f"WARNING: {limit}")

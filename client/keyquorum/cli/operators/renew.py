@@ -16,7 +16,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 
 if TYPE_CHECKING:
     from keyquorum.admin.operators.rosters import SignedRoster
-    from keyquorum.admin.renewal import Change
+    from keyquorum.admin.renewal import RekeyChange
     from keyquorum.cluster.files.keyfiles import PassphraseSource
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.cluster.profile import Profile
@@ -137,7 +137,7 @@ def _look_ahead(pinned: Profile, name: str, ask: PassphraseSource) -> list[dict[
         return []
 
 
-def _compare(change: Change, yes: bool, say: Callable[[str], None]) -> None:
+def _compare(change: RekeyChange, yes: bool, say: Callable[[str], None]) -> None:
     """Shows what changes, and asks the operator to compare the fingerprint."""
     from keyquorum_core.encoding.names import read_aloud
 
@@ -159,7 +159,7 @@ def _compare(change: Change, yes: bool, say: Callable[[str], None]) -> None:
     typer.confirm("Is the fingerprint the same?", abort=True, err=True)
 
 
-def _compare_again(change: Change, since: Roster, yes: bool, say: Callable[[str], None]) -> None:
+def _compare_again(change: RekeyChange, since: Roster, yes: bool, say: Callable[[str], None]) -> None:
     """The roster has the card's keys. The card could be from an earlier change, before the folder was copied."""
     from keyquorum_core.encoding.names import read_aloud
 
@@ -200,7 +200,7 @@ def _sign(
 
 def _go_on(
     client: Client,
-    change: Change,
+    change: RekeyChange,
     found: dict[str, object],
     without: Sequence[str],
     operator_key: Sequence[Path],

@@ -53,7 +53,7 @@ def show(
     output.table("", ("", ""), [*rows, ("fingerprint", found.fingerprint or f"none: {why}")])
     for each in found.transfers:
         output.line(_in_words(each))
-        _ask_the_heir(each)
+        _ask_the_new_owner(each)
 
 
 def transfer(
@@ -192,7 +192,7 @@ def _require_owner(owner: str | None, others: object) -> None:
 
 def _deliver(client: Client, order: bytes, signed: int, out: Path | None, as_json: bool) -> None:
     from keyquorum.cluster.files.keyfiles import write_new
-    from keyquorum_core.changes.transfers import Transfer
+    from keyquorum_core.changes.transfers import OwnerTransfer
     from keyquorum_core.operators.bulletin import peek_bulletin
 
     needed = client.profile.roster.operator_threshold
@@ -212,7 +212,7 @@ def _deliver(client: Client, order: bytes, signed: int, out: Path | None, as_jso
     if as_json:
         output.emit({"file": str(out), "sha256": change.digest, "sent": False, "missing": max(0, needed - signed)})
         return
-    output.line(f"{out} has {Transfer.read(change).words()}.")
+    output.line(f"{out} has {OwnerTransfer.read(change).words()}.")
     output.note(f"Nothing has changed yet. Other operators run: keyquorum sign {out} --operator-key KEY")
     output.note(f"When {needed} have signed: keyquorum identity send {out}")
 
@@ -222,14 +222,14 @@ def _show(found: TransferRecord, as_json: bool) -> None:
         output.emit(found.as_dict())
         return
     output.line(_in_words(found))
-    _ask_the_heir(found)
+    _ask_the_new_owner(found)
     if found.state == "waiting" and found.heir != found.owner:
         output.note(f"After that, {found.heir} acts for {found.owner} with KEYQUORUM_FOR={found.owner}.")
     if found.state == "waiting" and not found.by_operators:
         output.note(f"Revoking {found.owner} before that cancels the transfer.")
 
 
-def _ask_the_heir(found: TransferRecord) -> None:
+def _ask_the_new_owner(found: TransferRecord) -> None:
     if found.state == "waiting" and not found.accepted:
         old = f" --old-identity {found.fingerprint}" if found.by_operators or found.heir == found.owner else ""
         output.note(f"To accept it, {found.heir} runs: keyquorum identity accept {found.owner}{old}")

@@ -17,7 +17,7 @@ from keyquorum_runtime.terminal.durations import duration, moment
 
 if TYPE_CHECKING:
     from keyquorum.aio import AsyncClient
-    from keyquorum.gateway.config import KeySettings, Options
+    from keyquorum.gateway.config import GatewayKeySettings, Options
 
 _CONFIG = Path("gateway.toml")
 _LISTEN = "127.0.0.1:8200"
@@ -74,7 +74,7 @@ def allow(
     settings = {name: value for name, value in (("classification", classification), ("reuse", reuse)) if value}
     allowed = list(dict.fromkeys(actions or ACTIONS))
 
-    def check(sections: list[KeySettings]) -> None:
+    def check(sections: list[GatewayKeySettings]) -> None:
         if not no_check and not _cluster_confirms(profile, sections):
             output.note("The keys and classifications were not checked, because no cluster could be asked.")
 
@@ -83,7 +83,7 @@ def allow(
     output.line(token)
 
 
-def _cluster_confirms(profile: Path | None, sections: list[KeySettings]) -> bool:
+def _cluster_confirms(profile: Path | None, sections: list[GatewayKeySettings]) -> bool:
     if profile is None:
         return False
     from keyquorum.gateway.known_keys import check_keys

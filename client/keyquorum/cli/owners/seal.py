@@ -118,12 +118,14 @@ def offline(
 
 
 def _check_classification(profile: Path, key: SealingKey, classification: str) -> None:
-    from keyquorum.cluster.files.marks import Mark
+    from keyquorum.cluster.files.marks import VerifiedFact
     from keyquorum.cluster.profile import load_profile
 
     loaded = load_profile(profile)
     # This only finds mistakes and protects no key, so a recent answer is enough.
-    known = Mark(loaded.state_dir, b"classification", loaded.roster.digest.encode(), ascii(classification).encode())
+    known = VerifiedFact(
+        loaded.state_dir, b"classification", loaded.roster.digest.encode(), ascii(classification).encode()
+    )
     if loaded.cluster == key.roster.cluster:
         if known.is_set(_KNOWN_SECONDS):
             return

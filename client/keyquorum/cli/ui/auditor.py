@@ -19,7 +19,7 @@ from keyquorum_runtime.terminal import durations
 from keyquorum_runtime.terminal.durations import duration_option
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.ledger.decision import Decision
+    from keyquorum.cluster.ledger.decision import CommitStatus
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum.cluster.ledger.trust import Auditor
     from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
@@ -138,7 +138,7 @@ def checkpoint_facts(latest: QuorumCheckpoint) -> dict[str, object]:
 
 async def decision_of(
     source: LogSource, who: Auditor, latest: QuorumCheckpoint, now: int, max_age: int | None
-) -> Decision:
+) -> CommitStatus:
     """Finds which custodians and witnesses cosigned the log's history, and when.
 
     With ``max_age``, raises :class:`RefusedError` if too few of them did so in the last ``max_age`` seconds to rule out
@@ -163,7 +163,7 @@ async def decision_of(
     return found
 
 
-def decision_facts(found: Decision, now: int) -> dict[str, object]:
+def decision_facts(found: CommitStatus, now: int) -> dict[str, object]:
     """The members of a decision for ``--json``. ``decided`` says whether it was made in the last day."""
     from keyquorum_core.ledger.log_trust import DECISION_AGE
 
@@ -171,7 +171,7 @@ def decision_facts(found: Decision, now: int) -> dict[str, object]:
     return {"decided": decided, "decided_at": found.decided_at, "vouched": dict(sorted(found.times.items()))}
 
 
-def decision_row(found: Decision, trust: LogTrust, now: int) -> tuple[str, object]:
+def decision_row(found: CommitStatus, trust: LogTrust, now: int) -> tuple[str, object]:
     """The table row of a decision."""
     from keyquorum_core.ledger.log_trust import DECISION_AGE
 

@@ -22,7 +22,7 @@ _RULES: Final = b"1"
 """Change this when a verification becomes stricter. Earlier marks then no longer count."""
 
 
-class Mark:
+class VerifiedFact:
     """The mark for the fact that consists of these parts. They must include everything that the verification used."""
 
     def __init__(self, state_dir: Path, *parts: bytes) -> None:

@@ -16,7 +16,7 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.disk.atomic import StagedFile, publish
 
 
-class Outputs:
+class PendingFiles:
     """Files that are being written. :meth:`publish` gives them their real names."""
 
     def __init__(self) -> None:
@@ -59,9 +59,9 @@ class Outputs:
 
 
 @contextmanager
-def outputs() -> Iterator[Outputs]:
+def outputs() -> Iterator[PendingFiles]:
     """Files that are deleted at the end of the block unless they were published."""
-    made = Outputs()
+    made = PendingFiles()
     try:
         yield made
     finally:

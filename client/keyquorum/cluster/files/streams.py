@@ -9,17 +9,17 @@ from io import BytesIO, FileIO
 from pathlib import Path
 
 from keyquorum.cluster.files.outputs import outputs
-from keyquorum_core.encoding.streams import Sink, Source
+from keyquorum_core.encoding.streams import ByteSink, ByteSource
 from keyquorum_core.errors import Reason, UnavailableError
 
-DataSource = str | os.PathLike[str] | bytes | Source
+DataSource = str | os.PathLike[str] | bytes | ByteSource
 """A path, the data itself, or an open binary file. An open file is read to its end and not closed."""
-DataSink = str | os.PathLike[str] | Sink
+DataSink = str | os.PathLike[str] | ByteSink
 """The path of a new file, or an open binary file. After an error, discard what was written to an open file."""
 
 
 @contextmanager
-def reading(source: DataSource) -> Iterator[Source]:
+def reading(source: DataSource) -> Iterator[ByteSource]:
     if isinstance(source, str | os.PathLike):
         with open_file(source) as file:
             yield file
@@ -41,7 +41,7 @@ def open_file(source: str | os.PathLike[str]) -> Iterator[FileIO]:
 
 
 @contextmanager
-def writing(sink: DataSink) -> Iterator[Sink]:
+def writing(sink: DataSink) -> Iterator[ByteSink]:
     """An open file for ``sink``. If ``sink`` is a path, the file appears there when the block ends without an error."""
     if not isinstance(sink, str | os.PathLike):
         yield sink

@@ -14,7 +14,7 @@ from keyquorum.cluster.ledger.verification import CONTINUED, verify_log
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
 from keyquorum_core.operators.roster import Roster
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.times import moment
 from keyquorum_runtime.disk.files import local_folder
 
@@ -61,7 +61,7 @@ def _log(warning: str) -> None:
 async def _scan(
     roster: Roster,
     member: bytes,
-    see: Callable[[int, Leaf], None],
+    see: Callable[[int, ReleaseEntry], None],
     log: str | None,
     ca: Path | None,
     warn: Callable[[str], None] = _log,
@@ -76,7 +76,7 @@ async def _scan(
             if member not in data:  # avoids parsing every other leaf
                 continue
             try:
-                leaf = Leaf.parse(data)
+                leaf = ReleaseEntry.parse(data)
             except MalformedError:  # custodians release nothing for such a leaf
                 continue
             see(index, leaf)
@@ -105,7 +105,7 @@ async def find_slot_uses(roster: Roster, key_id: str, log: str | None, ca: Path 
     """The use of each epoch of a key, the newest first. Raises the errors of :func:`verify_log`."""
     found: dict[int, EpochUse] = {}
 
-    def see(_: int, leaf: Leaf) -> None:
+    def see(_: int, leaf: ReleaseEntry) -> None:
         if leaf.key_id == key_id:
             before = found.get(leaf.epoch, EpochUse(leaf.epoch, 0, 0))
             found[leaf.epoch] = EpochUse(leaf.epoch, before.slots + leaf.slots, max(before.last_at, leaf.time))
@@ -122,9 +122,9 @@ async def find_uses(
     warn: Callable[[str], None] | None = None,
 ) -> tuple[DataUse, ...]:
     """Verify the whole ledger, and return the uses of these data sets. Raises the errors of :func:`verify_log`."""
-    found: dict[tuple[str, str, str], list[tuple[int, Leaf]]] = {}
+    found: dict[tuple[str, str, str], list[tuple[int, ReleaseEntry]]] = {}
 
-    def see(index: int, leaf: Leaf) -> None:
+    def see(index: int, leaf: ReleaseEntry) -> None:
         for digest in set(leaf.data).intersection(digests):
             found.setdefault((digest, leaf.job_id, leaf.run), []).append((index, leaf))
 

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum.cluster.ledger.source import LogSource, read_name
-from keyquorum.cluster.ledger.verification import CONTINUED, Leaves, Verified, verify_since
-from keyquorum_core.changes.statement import MAX_PUBLISHED, Statement
+from keyquorum.cluster.ledger.verification import CONTINUED, Leaves, VerifiedLog, verify_since
+from keyquorum_core.changes.statement import MAX_PUBLISHED, LedgerStatement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.checkpoints import Checkpoint
@@ -27,7 +27,7 @@ from keyquorum_core.ledger.merkle import verify_consistency
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import Tile
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.times import moment
 
 COSIGNED: Final = "cosigned"
@@ -37,7 +37,7 @@ RECENT: Final = 3600 + 300
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class CommitStatus:
     """When a deciding set last cosigned the log's history. Times are unix seconds.
 
     ``decided_at`` is 0 if no deciding set is known to have cosigned it. ``times`` says when each custodian and witness
@@ -70,7 +70,7 @@ async def look_for_decision(
     leaves: Leaves | None = None,
     ahead: SignedCheckpoint | None = None,
     on_conflict: Callable[[list[SignedCheckpoint]], None] = lambda _: None,
-) -> Decision:
+) -> CommitStatus:
     """Find out when a deciding set last cosigned the history of ``latest``, which the caller has verified.
 
     Other checkpoints are read only if ``latest`` and the times in ``known`` (from an earlier call) show no decision
@@ -131,7 +131,7 @@ async def look_for_decision(
     if trust.roster is not None and until < trust.decided_at(times):
         version = trust.roster.version
         doubt = f"no quorum of custodians states that roster {version} is in force. It may be pending or replaced"
-    return Decision(until, times, notes, None if longest is latest else longest, statements, doubt)
+    return CommitStatus(until, times, notes, None if longest is latest else longest, statements, doubt)
 
 
 async def _read_statements(source: LogSource, roster: ReadersRoster) -> tuple[dict[str, bytes], dict[str, int]]:
@@ -143,7 +143,7 @@ async def _read_statements(source: LogSource, roster: ReadersRoster) -> tuple[di
         if (envelope := await _if_served(source, f"{DECIDED}/{name}", MAX_PUBLISHED)) is None:
             continue
         with suppress(MalformedError, RefusedError):  # the custodian can lie, or have other keys by now
-            stated = Statement.verify(envelope, identity)
+            stated = LedgerStatement.verify(envelope, identity)
             if stated.decided_at and any(
                 (each.tag, each.decided) == (ROSTER.tag, roster.digest) for each in stated.topics
             ):
@@ -160,7 +160,7 @@ async def _if_served(source: LogSource, path: str, max_bytes: int) -> bytes | No
         return None
 
 
-async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, end: int | None = None) -> str:
+async def find_gap(source: LogSource, trust: LogTrust, log: VerifiedLog, now: int, end: int | None = None) -> str:
     """A warning if the log may lack releases before ``end``, by default ``now``. Otherwise it is empty.
 
     Raises the errors of :func:`look_for_decision`.
@@ -172,7 +172,7 @@ async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, 
         nonlocal hidden
         for data in leaves:
             with suppress(MalformedError):
-                hidden += Leaf.parse(data).time < settled
+                hidden += ReleaseEntry.parse(data).time < settled
 
     decision = await look_for_decision(source, trust, log.latest.signed, now=now, max_age=DECISION_AGE, leaves=look)
     gaps = [CONTINUED] if log.continued else []

@@ -13,12 +13,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum.cluster.ledger.decision import COSIGNED, DECIDED, Decision, find_gap, look_for_decision
+from keyquorum.cluster.ledger.decision import COSIGNED, DECIDED, CommitStatus, find_gap, look_for_decision
 from keyquorum.cluster.ledger.source import CHECKPOINT, DirectorySource, LogSource, read_checkpoint, read_name
 from keyquorum.cluster.ledger.verification import (
     QUORUM_SECONDS,
-    Verified,
-    is_continuation,
+    VerifiedLog,
+    is_successor_ledger,
     latest_checkpoint,
     verify_since,
 )
@@ -100,7 +100,7 @@ async def export(
 
     def look(first: int, leaves: tuple[bytes, ...]) -> None:
         nonlocal continued
-        continued |= first == 0 and is_continuation(leaves[0])
+        continued |= first == 0 and is_successor_ledger(leaves[0])
 
     try:
         await verify_since(mirror, latest.checkpoint, past, leaves=look, progress=progress, scratch=True)
@@ -108,7 +108,7 @@ async def export(
         if not isinstance(error, UnavailableError):
             await asyncio.to_thread(_set_aside, folder, verified, error.details.get("file", ""))
         raise
-    gap = await find_gap(source, trust, Verified(latest, 0, continued), int(time.time()))
+    gap = await find_gap(source, trust, VerifiedLog(latest, 0, continued), int(time.time()))
     await asyncio.to_thread(_finish, folder, mirror.fetched, latest, decision)
     return Exported(latest, folder, len(mirror.fetched), gap)
 
@@ -137,7 +137,7 @@ def _set_aside(folder: Path, verified: int, invalid: str) -> None:
                 file.replace(aside)
 
 
-def _finish(folder: Path, fetched: Iterable[Path], latest: QuorumCheckpoint, decision: Decision) -> None:
+def _finish(folder: Path, fetched: Iterable[Path], latest: QuorumCheckpoint, decision: CommitStatus) -> None:
     try:
         for path in fetched:
             sync_file(path)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from keyquorum.cluster.ledger.decision import find_gap
 from keyquorum.cluster.ledger.http import HttpSource
-from keyquorum.cluster.ledger.proving import LoggedLeaf, proof_file, prove
+from keyquorum.cluster.ledger.proving import LoggedEntry, proof_file, prove
 from keyquorum.cluster.ledger.source import LogSource
 from keyquorum.cluster.ledger.verification import QUORUM_SECONDS, verify_log
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
@@ -68,12 +68,12 @@ async def prove_job(
     and :func:`prove`, and :class:`RefusedError` (``NOT_FOUND``) if no leaf about the job appears within
     ``patience`` seconds.
     """
-    found: list[tuple[LoggedLeaf, str]] = []
+    found: list[tuple[LoggedEntry, str]] = []
 
     def look(first: int, leaves: tuple[bytes, ...]) -> None:
         for number, leaf in enumerate(leaves):
             if (kind := belongs_to(leaf, job_id)) is not None:
-                found.append((LoggedLeaf(first + number, leaf), kind))
+                found.append((LoggedEntry(first + number, leaf), kind))
 
     deadline = time.monotonic() + patience
     verified = await verify_log(source, trust, leaves=look, progress=progress, patience=patience)

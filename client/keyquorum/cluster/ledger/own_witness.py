@@ -26,7 +26,7 @@ from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import origin_digest, verify_log_lines
 from keyquorum_core.ledger.merkle import EMPTY_ROOT
-from keyquorum_core.ledger.notes import MAX_NOTE, Note, NoteSignature, parse_note
+from keyquorum_core.ledger.notes import MAX_NOTE, NoteSignature, SignedNote, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.ledger.witness_keys import WitnessKeys
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
@@ -85,7 +85,7 @@ class _Log:
 
     keys: tuple[VerifierKey, ...]
     newest: Checkpoint | None = None
-    note: Note | None = None
+    note: SignedNote | None = None
 
     def show(self, data: bytes) -> _Log:
         """The log at the checkpoint in ``data``, a signed note. Raises :class:`RefusedError` (``SIGNATURE…``) unless
@@ -94,7 +94,7 @@ class _Log:
         checkpoint = Checkpoint.parse(note.text)
         verify_log_lines(note, checkpoint, self.keys)
         own = tuple(line for key in self.keys if (line := note.signature_of(key)) is not None)
-        return _Log(self.keys, checkpoint, Note(note.text, own))
+        return _Log(self.keys, checkpoint, SignedNote(note.text, own))
 
 
 class OwnWitness:

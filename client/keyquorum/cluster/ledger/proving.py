@@ -22,7 +22,7 @@ _AT_ONCE: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
-class LoggedLeaf:
+class LoggedEntry:
     """A leaf and its index in the log."""
 
     index: int
@@ -43,8 +43,8 @@ def _tiles(indices: Iterable[int], size: int) -> list[Tile]:
 
 
 async def prove(
-    source: LogSource, checkpoint: Checkpoint, leaves: Iterable[LoggedLeaf]
-) -> AsyncGenerator[tuple[LoggedLeaf, tuple[bytes, ...]]]:
+    source: LogSource, checkpoint: Checkpoint, leaves: Iterable[LoggedEntry]
+) -> AsyncGenerator[tuple[LoggedEntry, tuple[bytes, ...]]]:
     """Yield each leaf with its inclusion proof under ``checkpoint``. The fewest tiles are read if the leaves ascend.
 
     Each proof is verified. Raises the errors of :func:`verify_inclusion` and :meth:`LogSource.read`.
@@ -66,7 +66,7 @@ async def prove(
 
 def verify_proof_file(
     data: bytes, trust: LogTrust, now: int, leaf: bytes | None = None
-) -> tuple[LoggedLeaf, QuorumCheckpoint]:
+) -> tuple[LoggedEntry, QuorumCheckpoint]:
     """Verify a ``.tlog-proof`` file. Returns its leaf, and its checkpoint, which a quorum must have cosigned.
 
     Without ``leaf``, the leaf is read from the proof's extra data. That data is not signed, but a wrong leaf does not
@@ -79,11 +79,11 @@ def verify_proof_file(
         raise MalformedError(
             Reason.LEAF, "the proof does not contain its entry", expected="a line extra <base64>", actual="none"
         )
-    return LoggedLeaf(proof.index, content), trust.check(proof.verify(leaf_hash(content), trust.log), now=now)
+    return LoggedEntry(proof.index, content), trust.check(proof.verify(leaf_hash(content), trust.log), now=now)
 
 
 def proof_file(
-    each: LoggedLeaf, proof: tuple[bytes, ...], latest: QuorumCheckpoint, trust: LogTrust, now: int
+    each: LoggedEntry, proof: tuple[bytes, ...], latest: QuorumCheckpoint, trust: LogTrust, now: int
 ) -> bytes:
     """Encode a ``.tlog-proof`` file with the leaf, its proof and the checkpoint. The finished file is verified
     again."""

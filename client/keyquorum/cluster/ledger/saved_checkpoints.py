@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from keyquorum_core.leaves.continuation import follow_continuation
-from keyquorum_core.leaves.types import Continuation
+from keyquorum_core.leaves.continuation import follow_successor_ledger
+from keyquorum_core.leaves.types import SuccessorLedgerEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.notes import parse_note
@@ -23,10 +23,10 @@ class Saved:
         """The checkpoint, if the roster's log must extend it."""
         return None if self.continued else self.checkpoint
 
-    def follow(self, first_leaf: bytes) -> Continuation | None:
+    def follow(self, first_leaf: bytes) -> SuccessorLedgerEntry | None:
         """Check that the log with this first leaf continues the saved one. Returns None if it is the same log. Raises
-        the errors of :func:`follow_continuation`."""
-        return follow_continuation(first_leaf, self.checkpoint) if self.continued else None
+        the errors of :func:`follow_successor_ledger`."""
+        return follow_successor_ledger(first_leaf, self.checkpoint) if self.continued else None
 
 
 def open_saved(data: bytes, trust: LogTrust) -> Saved:

@@ -17,7 +17,7 @@ from typing import Final
 from keyquorum.cluster.ledger.source import LogSource, read_checkpoint, read_name
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import Continuation
+from keyquorum_core.leaves.types import SuccessorLedgerEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import Replay, check_growth, edge_tiles, plan
@@ -33,7 +33,7 @@ CONTINUED: Final = (
     "This log continues an earlier one, and may lack its releases. Read a copy of that one too, with its roster."
 )
 """Custodians check neither which releases the coordinator enters again, nor the time of the continuation."""
-_CONTINUATION: Final = f'"type":"{Continuation.TYPE}"'.encode()
+_CONTINUATION: Final = f'"type":"{SuccessorLedgerEntry.TYPE}"'.encode()
 
 Leaves = Callable[[int, tuple[bytes, ...]], None]
 """A function that gets the leaves in order: the index of the first one, and consecutive leaves. They are not verified
@@ -44,13 +44,13 @@ def _ignore(first: int, leaves: tuple[bytes, ...]) -> None:
     """Ignore the leaves."""
 
 
-def is_continuation(first_leaf: bytes) -> bool:
+def is_successor_ledger(first_leaf: bytes) -> bool:
     """Whether a log with this first leaf continues another."""
     return _CONTINUATION in first_leaf
 
 
 @dataclass(frozen=True, slots=True)
-class Verified:
+class VerifiedLog:
     """A verified log. ``begin`` is the index of the first leaf that was read, 0 if all were read."""
 
     latest: QuorumCheckpoint
@@ -155,7 +155,7 @@ async def verify_log(
     leaves: Leaves = _ignore,
     progress: ProgressCallback = silent,
     patience: float = QUORUM_SECONDS,
-) -> Verified:
+) -> VerifiedLog:
     """Verify the latest checkpoint and the log's leaves: all of them, or those since the checkpoint ``past``.
 
     The caller must have verified the log's signatures of ``past``. Raises the errors of :func:`latest_checkpoint` and
@@ -167,11 +167,11 @@ async def verify_log(
 
     def look(first: int, given: tuple[bytes, ...]) -> None:
         nonlocal continued
-        continued |= first == 0 and is_continuation(given[0])
+        continued |= first == 0 and is_successor_ledger(given[0])
         leaves(first, given)
 
     begin = await verify_since(source, latest.checkpoint, past, leaves=look, progress=progress)
-    return Verified(latest, begin, continued)
+    return VerifiedLog(latest, begin, continued)
 
 
 async def verify_since(

@@ -18,7 +18,7 @@ import grpc.aio
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum.cluster.workloads.sources import fetch_token, token_in_file
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_core.attestation.formats.jwt import Token
+from keyquorum_core.attestation.formats.jwt import WebToken
 from keyquorum_core.crypto.delegate import Delegate, SealedToken
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -37,7 +37,7 @@ from keyquorum_core.workloads import (
 )
 from keyquorum_protos.v1 import workloads_pb2 as pb
 from keyquorum_protos.v1.workloads_pb2_grpc import WorkloadsStub
-from keyquorum_runtime.rpc.claimed import as_claimed, hint
+from keyquorum_runtime.rpc.claimed import as_unverified, hint
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.tls.certificates import new_request, self_signed
 from keyquorum_runtime.tls.connections import open_anonymous_channel
@@ -59,7 +59,7 @@ class _Present:
     renew_at: float
 
 
-class Workload:
+class WorkloadIdentity:
     """Several sessions and threads can share it. It calls no one until :meth:`renew`."""
 
     def __init__(self, settings: WorkloadSettings, cluster: str, now: int) -> None:
@@ -148,10 +148,10 @@ class Workload:
                 answer = await WorkloadsStub(channel).LogIn(pb.LogInRequest(login=login), timeout=_LOGIN_SECONDS)
             except grpc.aio.AioRpcError as error:
                 raise from_rpc_error(error, f"the coordinator's workloads_listen at {address}") from None
-        return bytes(hint(as_claimed(answer)).certificate)  # only the coordinator reads it
+        return bytes(hint(as_unverified(answer)).certificate)  # only the coordinator reads it
 
 
-def _require_audience(token: Token, wanted: str, reader: str) -> None:
+def _require_audience(token: WebToken, wanted: str, reader: str) -> None:
     if not token.is_for(wanted):
         raise RefusedError(Reason.TOKEN, f"the token for {reader} is for another audience or cluster", expected=wanted)
 

@@ -7,10 +7,10 @@ from typing import Final
 
 from keyquorum.cluster.arguments import Time, unix_time, wrong
 from keyquorum.cluster.progress import silent
-from keyquorum.cluster.session import ChangedError, Session
+from keyquorum.cluster.session import ClusterChangedError, Session
 from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
 from keyquorum.data.age.stanza import FILE_KEY_BYTES, Stanza
-from keyquorum.data.formats.epochs import kept_epoch
+from keyquorum.data.formats.epochs import retained_epoch
 from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.opening import open_header, sealing_key_of
 from keyquorum_core.datasets.header import sign_header
@@ -27,7 +27,7 @@ async def make_recipient(
     end = None if until is None else unix_time(until, "until", now)
     if end is not None and not now < end <= now + _LONGEST:
         raise wrong("until", "a time in the next 366 days", until)
-    owner, newest = await session.unlocked("owner"), await kept_epoch(session, key_id, None)
+    owner, newest = await session.unlocked("owner"), await retained_epoch(session, key_id, None)
     await session.check_usable(newest)
     key = await sealing_key_of(session, newest)
     key.require_confirmed()
@@ -40,7 +40,7 @@ async def make_recipient(
     await notify(session, key_id, key.epoch, REGISTER, [made.id])
     try:
         await session.require_unchanged(key.newest_roster, key_id, key.epoch)  # the notice can bring a later roster
-    except ChangedError:
+    except ClusterChangedError:
         await track(session, key_id, made.id, (), {key.epoch})
         raise
     return made

@@ -35,7 +35,7 @@ class Message:
     body: bytes = field(repr=False)
 
 
-class Conversation:
+class AgeConversation:
     """Messages from and to age. Methods raise :class:`MalformedError` if age breaks the protocol, or has ended."""
 
     def __init__(self, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
@@ -101,7 +101,7 @@ def identity_of(profile: str) -> str:
     return bech32.encode(_IDENTITY, os.fsencode(profile)).upper()
 
 
-def wrap(age: Conversation, now: int) -> None:
+def wrap(age: AgeConversation, now: int) -> None:
     """The conversation ``recipient-v1``. It needs no network."""
     given = list(age.first_phase())
     if any(each.command == "add-identity" for each in given):
@@ -128,7 +128,7 @@ def wrap(age: Conversation, now: int) -> None:
         age.ask("recipient-stanza", file, *stanza.arguments, body=stanza.body)
 
 
-def unwrap(age: Conversation, open_stanza: Opener) -> None:
+def unwrap(age: AgeConversation, open_stanza: Opener) -> None:
     """The conversation ``identity-v1``."""
     identities: list[str] = []
     files: dict[str, list[Message]] = {}
@@ -149,7 +149,7 @@ def unwrap(age: Conversation, open_stanza: Opener) -> None:
 
 
 def _unwrap_file(
-    age: Conversation, file: str, messages: Sequence[Message], profiles: Sequence[str], open_stanza: Opener
+    age: AgeConversation, file: str, messages: Sequence[Message], profiles: Sequence[str], open_stanza: Opener
 ) -> None:
     stanzas = []
     for index, message in enumerate(messages):

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum.data.age.recipient import RecipientFile
-from keyquorum_core.datasets.header import Description, Sealed, seal_key
+from keyquorum_core.datasets.header import DataSetDescription, SealedBodyKey, seal_key
 from keyquorum_core.datasets.sealing_key import MAX_SEEDS, SealingKey
 from keyquorum_core.encoding.names import KEY_ID
 from keyquorum_core.errors import MalformedError, Reason
@@ -28,15 +28,15 @@ _NUMBER: Final = re.compile("[1-9][0-9]{0,14}")
 class Stanza:
     """``sealed`` opens only with exactly this ``description``."""
 
-    description: Description
-    sealed: Sealed = field(repr=False)
+    description: DataSetDescription
+    sealed: SealedBodyKey = field(repr=False)
 
     @staticmethod
     def of(file_key: bytes, to: RecipientFile, key: SealingKey) -> Stanza:
         """Raises :class:`MalformedError` if ``file_key`` has the wrong size."""
         if len(file_key) != FILE_KEY_BYTES:
             raise MalformedError(Reason.MALFORMED, "bad file key", expected=f"{FILE_KEY_BYTES} bytes")
-        about = Description(
+        about = DataSetDescription(
             key.roster.cluster,
             to.owner,
             to.owner_identity,
@@ -62,13 +62,15 @@ class Stanza:
         if len(arguments) != 4 or not KEY_ID.fullmatch(arguments[1]) or not all(map(_NUMBER.fullmatch, arguments[2:])):
             raise _bad("a key, an epoch and a number of parts")
         end, parts = 2 + int.from_bytes(body[:2], "big"), int(arguments[3])
-        about, table = Description.parse(body[2:end]), body[end + _WRAPPED_BYTES :]
+        about, table = DataSetDescription.parse(body[2:end]), body[end + _WRAPPED_BYTES :]
         if parts > MAX_SEEDS or not table or len(table) % parts:
             raise _bad("parts of equal size")
         # An attacker could have the owner sign a header for a real data set or job, and ask for its key.
         if (about.name, about.layout, about.body_size) != (_NAME, "file", 0):
             raise _bad(f"a description with the name {_NAME}, and no body")
-        return Stanza(about, Sealed(arguments[1], int(arguments[2]), parts, body[end : end + _WRAPPED_BYTES], table))
+        return Stanza(
+            about, SealedBodyKey(arguments[1], int(arguments[2]), parts, body[end : end + _WRAPPED_BYTES], table)
+        )
 
 
 def _bad(expected: str) -> MalformedError:

@@ -20,7 +20,7 @@ def rewrap_before(epoch: KeyRecord) -> int:
     return epoch.retired_at + epoch.policy.retain_seconds if epoch.retired_at else 0
 
 
-async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecord:
+async def retained_epoch(session: Session, key: str, number: int | None) -> KeyRecord:
     """The epoch with this number, or the newest. Raises :class:`StateError` (``KEY_STATE``) if it was destroyed.
 
     Other states that the coordinator reports are ignored: the custodians decide whether they release a key.
@@ -42,11 +42,11 @@ async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecor
 @skipped_if_older
 async def require_not_erased(session: Session, epoch: KeyRecord) -> None:
     """Raise :class:`UnavailableError` (``NO_QUORUM``) unless a quorum knows of no erasure of this epoch."""
-    from keyquorum_core.changes.real_epochs import ClaimedEpoch  # late, so that `data decrypt` starts quickly
+    from keyquorum_core.changes.real_epochs import UnverifiedEpoch  # late, so that `data decrypt` starts quickly
 
     # One corrupt custodian could deny an erasure, so that no quorum states it.
     key, number = epoch.key_id, epoch.epoch
-    topic, claimed = epoch_topic(key, number), ClaimedEpoch(key, number, epoch.certificate_sha256)
+    topic, claimed = epoch_topic(key, number), UnverifiedEpoch(key, number, epoch.certificate_sha256)
     statements = await session.changes().about_keys((topic,), (), (claimed.name,))
     states = {name: each.topic(topic.tag) for name, each in statements.current.items() if not claimed.was_erased(each)}
     keeping = [name for name, each in states.items() if ERASED not in (each.newest_means, each.kept_means)]

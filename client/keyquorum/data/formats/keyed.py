@@ -13,13 +13,13 @@ from keyquorum.cluster.files.streams import DataSink, DataSource
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import NO_KEY_CHECK, DataFile
-from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
+from keyquorum.data.formats.epochs import retained_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
 from keyquorum.data.key_requests import derive, warn_if_recoverable, with_epoch
 from keyquorum.data.keys import DataKey, encrypt_by_content, remaining
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import plaintext_size
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, PURPOSE, DataHeader, read_preamble
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from keyquorum.data.file_ids import BodyCheck
 
 
-def read(opened: Source) -> DataFile:
+def read(opened: ByteSource) -> DataFile:
     """Read the header at the file's position. NOTHING IN IT IS VERIFIED."""
     size = remaining(opened)
     header = read_preamble(opened).header
@@ -143,7 +143,7 @@ async def open_key(
         new_data=new_data,
         progress=progress,
     )
-    found, opened = await with_epoch(session, key, epoch, partial(kept_epoch, session, key, epoch), ask)
+    found, opened = await with_epoch(session, key, epoch, partial(retained_epoch, session, key, epoch), ask)
     if new_data:  # the look-up can find a rotation after the key has come
         session.require_not_ended(key, found.epoch)
     return DataKey(

@@ -11,7 +11,7 @@ from keyquorum.cluster.files.streams import DataSink, DataSource, reading
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
-from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
+from keyquorum.data.formats.epochs import retained_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
 from keyquorum.data.sealed import opening
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
@@ -19,14 +19,14 @@ from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
 
 
-def read(opened: Source) -> DataFile:
+def read(opened: ByteSource) -> DataFile:
     """Read the header of the data set at the file's position. The body is not verified."""
     return DataFile.of(read_sealed(opened))
 
@@ -63,7 +63,7 @@ async def decrypt(
     # Nothing is signed before a quorum has confirmed the epoch.
     unlocking = asyncio.create_task(session.unlocked("owner"))
     try:
-        epoch = await kept_epoch(session, found.key_id, found.epoch)
+        epoch = await retained_epoch(session, found.key_id, found.epoch)
         await unlocking
     finally:
         unlocking.cancel()

@@ -8,14 +8,14 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final
 
 from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, block_digest, body_digest
-from keyquorum_core.datasets.header import Description
-from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.datasets.header import DataSetDescription
+from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.errors import Reason, RefusedError
 
 _AHEAD: Final = 3
 
 
-def plain_blocks(key: bytes, source: Source, about: Description) -> Generator[memoryview, None, None]:
+def plain_blocks(key: bytes, source: ByteSource, about: DataSetDescription) -> Generator[memoryview, None, None]:
     """The plaintext of the body at the source's position. Each piece is valid until the next one is asked for.
 
     The last one comes only if the body has the digest in ``about``. Raises ``ARTIFACT``. Close the generator."""

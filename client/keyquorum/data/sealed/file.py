@@ -23,14 +23,14 @@ from keyquorum_core.datasets.body import (
     trailer,
 )
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.streams import Source, write_all
+from keyquorum_core.encoding.streams import ByteSource, write_all
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import plaintext_size
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
 
 
-def is_sealed(source: Source) -> bool:
+def is_sealed(source: ByteSource) -> bool:
     """Whether ``source`` can seek, and a sealed file begins at its position. The position does not change."""
     file = cast(BinaryIO, source)
     try:
@@ -67,7 +67,7 @@ def read_sealed(source: DataSource) -> DataSetHeader:
 
 
 @contextmanager
-def rewound(source: Source, front: bytes) -> Iterator[tuple[BinaryIO, DataSetHeader]]:
+def rewound(source: ByteSource, front: bytes) -> Iterator[tuple[BinaryIO, DataSetHeader]]:
     """A sealed file at its start, and its header, after ``front`` was read from ``source``.
 
     The header comes last, so a source that cannot seek is first copied to a temporary file.

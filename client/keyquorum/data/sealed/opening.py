@@ -20,7 +20,7 @@ from keyquorum.data.key_requests import make_request, warn_if_recoverable
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
-from keyquorum_core.datasets.parts import DataInput, Parts
+from keyquorum_core.datasets.parts import DataInput, DataSetParts
 from keyquorum_core.datasets.sealing_key import SHORTEST_SECONDS, SealingKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.basics import DATA_PURPOSE
@@ -132,7 +132,7 @@ async def open_header(
     )
     envelope = await asyncio.to_thread(sign_key_request, request, owner.identity)
     binding = SignedRequest(request, request.payload()).binding()
-    parts = Parts([DataInput(header.encoded, grant)], gives_key=True)
+    parts = DataSetParts([DataInput(header.encoded, grant)], gives_key=True)
     present = session.profile.roster
     answers = Answers(binding, present, record.quorum, recipient, "owner", clock=session.clock, parts=parts)
     total = len(answers.committee)

@@ -38,10 +38,10 @@ from keyquorum_core.datasets.body import (
     plaintext_before,
     trailer,
 )
-from keyquorum_core.datasets.header import DataSetHeader, Description, make_header
+from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE, SealingKey
 from keyquorum_core.encoding.names import read_aloud
-from keyquorum_core.encoding.streams import Sink, Source, write_all
+from keyquorum_core.encoding.streams import ByteSink, ByteSource, write_all
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, plaintext_size
 from keyquorum_runtime.disk.atomic import publish, replace_file
@@ -143,17 +143,19 @@ def describe(
     export_control: str = "",
     regions: Iterable[str] = (),
     purposes: Iterable[str] = (),
-) -> Description:
+) -> DataSetDescription:
     """The description of data that has no body yet."""
     places, uses = (tuple(sorted({each} if isinstance(each, str) else set(each))) for each in (regions, purposes))
     identity = owner.owner_identity
-    return Description(key.roster.cluster, owner.name, identity, name, classification, export_control, places, uses)
+    return DataSetDescription(
+        key.roster.cluster, owner.name, identity, name, classification, export_control, places, uses
+    )
 
 
 class Sealer:
     """Seals one data set. It blocks the calling thread."""
 
-    def __init__(self, about: Description, to: SealingKey, owner: Identity, progress: ProgressCallback) -> None:
+    def __init__(self, about: DataSetDescription, to: SealingKey, owner: Identity, progress: ProgressCallback) -> None:
         self._about = about
         self._to = to
         self._owner = owner
@@ -187,7 +189,7 @@ class Sealer:
                     next_step="Correct this and repeat the command. It continues where it stopped.",
                 ) from None
 
-    def _once(self, source: Source, out: DataSink) -> DataSetHeader:
+    def _once(self, source: ByteSource, out: DataSink) -> DataSetHeader:
         with writing(out) as sink:
             return self._write(secrets.token_bytes(KEY_BYTES), source, sink, [], lambda: None)
 
@@ -219,7 +221,7 @@ class Sealer:
         return header
 
     def _write(
-        self, key: bytes, source: Source, sink: Sink, blocks: list[bytes], save: Callable[[], None]
+        self, key: bytes, source: ByteSource, sink: ByteSink, blocks: list[bytes], save: Callable[[], None]
     ) -> DataSetHeader:
         """Write the file after the blocks whose digests are in ``blocks``, and add the digests of the others.
 

@@ -11,7 +11,7 @@ from io import BytesIO, FileIO, RawIOBase
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from keyquorum_core.datasets.listing import Entry, encode_listing
+from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
@@ -62,10 +62,10 @@ class Plaintext(RawIOBase):
         first: dict[str, str] = {}
         for name, path in sorted(_walk(root, (root,), "")):
             if first.setdefault(path, name) != name:
-                entries.append(Entry(name, 0, same_as=first[path]))
+                entries.append(ListedFile(name, 0, same_as=first[path]))
                 continue
             found = os.stat(path)
-            entries.append(Entry(name, found.st_size, bool(found.st_mode & stat.S_IXUSR)))
+            entries.append(ListedFile(name, found.st_size, bool(found.st_mode & stat.S_IXUSR)))
             self._files.append(_File(path, found.st_size, _stamp(found)))
         return encode_listing(entries)
 

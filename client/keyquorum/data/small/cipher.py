@@ -19,11 +19,11 @@ from keyquorum.cluster.ledger.data_uses import EpochUse, find_slot_uses
 from keyquorum.cluster.session import Session
 from keyquorum.data.small.batching import Batcher, Outcomes
 from keyquorum.data.small.epochs import CipherState
-from keyquorum.data.small.source import Seen, Source
+from keyquorum.data.small.source import Seen, SlotKeySource
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.release.ciphertext import HEADER_BYTES, NONCE_BYTES, OVERHEAD, Header, SlotKey, check_sizes
-from keyquorum_core.release.slots import MAX_SLOTS, Scope
+from keyquorum_core.release.slots import MAX_SLOTS, SlotScope
 
 _LONGEST_REUSE: Final = 86400
 _KEPT_KEYS: Final = 10_000
@@ -76,7 +76,7 @@ def _one(outcomes: Sequence[bytes | KeyquorumError]) -> bytes:
     return outcomes[0]
 
 
-class Room:
+class KeyCacheLimit:
     """The limit for the keys that all ciphers of one client keep. Use it on their event loop."""
 
     def __init__(self) -> None:
@@ -111,9 +111,9 @@ class AsyncCipher:
         labels: tuple[str, str],
         reuse: Duration,
         stock: int | None,
-        room: Room,
+        room: KeyCacheLimit,
     ) -> None:
-        self._scope = Scope(key, session.profile.principal("owner").name, name, *labels)
+        self._scope = SlotScope(key, session.profile.principal("owner").name, name, *labels)
         self._reuse = seconds(reuse, "reuse")
         if self._reuse > _LONGEST_REUSE:
             raise wrong("reuse", "at most one day", reuse)
@@ -122,7 +122,7 @@ class AsyncCipher:
         self._session = session
         self._stock = stock
         self._room = room
-        self._opened: Source | None = None
+        self._opened: SlotKeySource | None = None
         self._opened_under: object = None
         self._closed = False
         self._seen = room.seen.setdefault(key, Seen())
@@ -342,7 +342,7 @@ class AsyncCipher:
         """Whether the kept keys are from the pinned roster. Earlier custodians could have invented them."""
         return self._opened_under is self._session.pinned.roster
 
-    async def _source(self) -> Source:
+    async def _source(self) -> SlotKeySource:
         if self._opened_under is not self._session.profile.roster and not self._closed:
             await self._open()
         if self._opened is None or self._closed:
@@ -355,11 +355,11 @@ class AsyncCipher:
             self._forget()
         # Simultaneous calls share one. Earlier custodians could have stated a false identity of the team.
         if self._opened is None or self._opened.owner != keys.owner_identity:
-            self._opened = Source(self._session, keys, self._scope, self._stock, self._seen)
+            self._opened = SlotKeySource(self._session, keys, self._scope, self._stock, self._seen)
         self._opened_under = roster
         self._room.ciphers.add(self)
 
-    async def _from_present(self, ask: Callable[[Source], Awaitable[_T]]) -> _T:
+    async def _from_present(self, ask: Callable[[SlotKeySource], Awaitable[_T]]) -> _T:
         """Get keys. If the client pins another roster or sets the oldest epoch meanwhile, get them again."""
         while True:
             roster, limits = self._session.profile.roster, self._limits

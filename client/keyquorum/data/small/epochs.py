@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from keyquorum.cluster.changes import Changes, still_waits
+from keyquorum.cluster.changes import ClusterChanges, still_waits
 from keyquorum.cluster.heirs import earlier_by_chain
 from keyquorum.cluster.held_epochs import all_epochs
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.notices import notice_report, notify
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.agreement import Stated
+from keyquorum_core.changes.agreement import StatedChange
 from keyquorum_core.changes.owners import cipher_topic, kept, releasing
 from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.statement import MAX_ASKED
@@ -22,7 +22,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, slots_file
-from keyquorum_core.release.slots import Scope
+from keyquorum_core.release.slots import SlotScope
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,10 +54,10 @@ class CipherState:
         return asdict(self)
 
 
-class Epochs:
+class SecretEpochs:
     """The epochs of one key and name. ``owner`` is the identity whose topics count."""
 
-    def __init__(self, session: Session, scope: Scope, owner: PublicIdentity) -> None:
+    def __init__(self, session: Session, scope: SlotScope, owner: PublicIdentity) -> None:
         self._session = session
         self._scope = scope
         self._owner = owner
@@ -65,7 +65,7 @@ class Epochs:
         protocol_of(session.profile.roster).require("small secrets")
 
     @property
-    def _changes(self) -> Changes:
+    def _changes(self) -> ClusterChanges:
         """A new one for each call, because each warns only once of a change."""
         return self._session.changes("owner")
 
@@ -76,13 +76,13 @@ class Epochs:
         """Make sure that no schedule erases the epoch. This must succeed before a ciphertext depends on it."""
         mark = self._mark(self._owner, epoch)
         statements = (await self._changes.read([mark])).statements
-        decided = statements.reached(lambda each: _is_kept(each.topic(mark.tag).decided_means))
+        decided = statements.reached(lambda each: _is_retained(each.topic(mark.tag).decided_means))
         # A notice that is not decided may exist only in a fork. And a thief could have begun to release the epoch.
-        if not decided or not _is_kept(statements.newest(mark).means) or await self._releases([epoch]):
+        if not decided or not _is_retained(statements.newest(mark).means) or await self._releases([epoch]):
             await notify(self._session, self._scope.key_id, epoch, REGISTER, [self._file])
 
-    async def _stated(self, topics: Sequence[Topic]) -> list[Stated]:
-        found: list[Stated] = []
+    async def _stated(self, topics: Sequence[Topic]) -> list[StatedChange]:
+        found: list[StatedChange] = []
         for first in range(0, len(topics), MAX_ASKED):
             some = topics[first : first + MAX_ASKED]
             statements = (await self._changes.read(some)).statements
@@ -113,7 +113,7 @@ class Epochs:
         """For each epoch that has one, what the notice that counts means. One chain is enough to keep an epoch."""
         found: dict[int, str] = {}
         for holders in chains:
-            keeping = {epoch: means for epoch, means in found.items() if _is_kept(means)}
+            keeping = {epoch: means for epoch, means in found.items() if _is_retained(means)}
             found |= await self._notices_in(holders, epochs) | keeping
         return found
 
@@ -153,7 +153,11 @@ class Epochs:
         notices, releases = await self._notices(holders, alive), await self._releases(alive)
         epochs = tuple(
             CipherEpoch(
-                each.epoch, each.created_at, each.state, _is_kept(notices.get(each.epoch, "")), releases.get(each.epoch)
+                each.epoch,
+                each.created_at,
+                each.state,
+                _is_retained(notices.get(each.epoch, "")),
+                releases.get(each.epoch),
             )
             for each in records
         )
@@ -167,15 +171,15 @@ class Epochs:
         if not 1 <= epoch <= newest:
             message = f"key {scope.key_id} has no such epoch"
             raise StateError(Reason.EPOCH, message, expected=f"1…{newest}", actual=epoch)
-        listing = Listing(session, self._changes, await session.unlocked("owner"))
-        with Report(Needs.DECISION, "Repeat the command.") as report:
+        listing = DataSetChanges(session, self._changes, await session.unlocked("owner"))
+        with CommandReport(RequiredOutcome.DECISION, "Repeat the command.") as report:
             with report.attempt():
                 await listing.oldest(report, scope.key_id, scope.name, epoch)
             # This comes second: the coordinator could delay the limit while a release still reads the one before.
             with report.attempt():
                 await self._keep_from(report, epoch)
 
-    async def _keep_from(self, report: Report, epoch: int) -> None:
+    async def _keep_from(self, report: CommandReport, epoch: int) -> None:
         state = await self.state()
         allowed = [each for each in state.epochs if each.epoch >= epoch and each.state != "destroyed"]
         numbers = [each.epoch for each in allowed]
@@ -189,7 +193,7 @@ class Epochs:
             if each.release_at is not None or (each.epoch in used and (may_be_released or not each.kept)):
                 await self._notify(report, each.epoch, REGISTER)
 
-    async def _notify(self, report: Report, epoch: int, change: str, as_of: float | None = None) -> None:
+    async def _notify(self, report: CommandReport, epoch: int, change: str, as_of: float | None = None) -> None:
         session, key_id, releases = self._session, self._scope.key_id, change == DEREGISTER
         with report.attempt():
             await notify(
@@ -209,5 +213,5 @@ class Epochs:
         return tuple(each.epoch for each in ended)
 
 
-def _is_kept(means: str) -> bool:
+def _is_retained(means: str) -> bool:
     return means.endswith(f"/{REGISTER}")

@@ -15,9 +15,9 @@ from keyquorum.cluster.keys import KeyRecord, require_not_erased
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request
-from keyquorum.data.small.epochs import Epochs
-from keyquorum.data.small.stock import Entry, Stock
-from keyquorum.data.small.stock_copies import StockCopies
+from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.data.small.stock import Entry, SlotReserve
+from keyquorum.data.small.stock_copies import ReserveCopies
 from keyquorum.data.small.stock_size import SMALL_STOCK, default_size, spare_size
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -27,8 +27,8 @@ from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.ciphertext import Header, SlotKey
 from keyquorum_core.release.key_request import KeyRequest, sign_key_request
 from keyquorum_core.release.slot_answers import SlotAnswers
-from keyquorum_core.release.slots import SLOT_BYTES, Scope, most_slots, new_slots
-from keyquorum_core.release.stock_copy import stock_digest
+from keyquorum_core.release.slots import SLOT_BYTES, SlotScope, most_slots, new_slots
+from keyquorum_core.release.stock_copy import reserve_digest
 
 _FIRST_PAUSE: Final = 5.0
 _LONGEST_PAUSE: Final = 60.0
@@ -83,24 +83,24 @@ class _Failures:
         return error
 
 
-class Source:
+class SlotKeySource:
     """The slots of one scope. It keeps no keys. ``stock`` is the size of the reserve, or None for the default."""
 
-    def __init__(self, session: Session, keys: LoadedKeys, scope: Scope, stock: int | None, seen: Seen) -> None:
+    def __init__(self, session: Session, keys: LoadedKeys, scope: SlotScope, stock: int | None, seen: Seen) -> None:
         self._session = session
         self._keys = keys
         self.owner = keys.owner_identity
         self.scope = scope
         self.digest = scope.digest
-        self.epochs = Epochs(session, scope, keys.owner_identity)
+        self.epochs = SecretEpochs(session, scope, keys.owner_identity)
         self._stock_size = stock
         self._default_size = SMALL_STOCK
         self._resize_at = 0.0
         self._recount_at = 0.0
         self._renew_copy_at = 0.0
-        self._copies = StockCopies(session, scope, keys.identity)
+        self._copies = ReserveCopies(session, scope, keys.identity)
         self._seen = seen
-        self._present: tuple[KeyRecord, Stock] | None = None
+        self._present: tuple[KeyRecord, SlotReserve] | None = None
         self._kept_under = ""
         """The digest of the roster whose custodians have stated that they keep the present epoch."""
         self._changing = asyncio.Lock()
@@ -140,7 +140,7 @@ class Source:
         """Move to the newest epoch, and return its number."""
         return (await self._newest())[0].epoch
 
-    async def _newest(self, *, unless_known: bool = False) -> tuple[KeyRecord, Stock]:
+    async def _newest(self, *, unless_known: bool = False) -> tuple[KeyRecord, SlotReserve]:
         async with self._changing:
             if unless_known and self._present is not None:
                 return self._present
@@ -159,10 +159,13 @@ class Source:
                 await self.epochs.keep(record.epoch)
                 self._kept_under = roster
             if self._present is None or not is_same:
-                made_for = stock_digest(self.digest, record.certificate_sha256, self._keys.identity.public)
+                made_for = reserve_digest(self.digest, record.certificate_sha256, self._keys.identity.public)
                 state_dir = self._session.profile.state_dir
-                self._present = record, await asyncio.to_thread(Stock, state_dir, self.scope, record.epoch, made_for)
-                self._copies = StockCopies(self._session, self.scope, self._keys.identity)
+                self._present = (
+                    record,
+                    await asyncio.to_thread(SlotReserve, state_dir, self.scope, record.epoch, made_for),
+                )
+                self._copies = ReserveCopies(self._session, self.scope, self._keys.identity)
                 self._renew_copy_at = 0.0
                 self._failed = _Failures()
             return self._present
@@ -193,9 +196,9 @@ class Source:
             else:
                 return keys
 
-    async def _under(self, record: KeyRecord, stock: Stock, count: int) -> list[SlotKey]:
+    async def _under(self, record: KeyRecord, stock: SlotReserve, count: int) -> list[SlotKey]:
         if self.slots_left and self._doubt and self._failed.pauses() and (entries := await self._take(stock, count)):
-            return await self._from_stock(record, stock, entries)
+            return await self._from_reserve(record, stock, entries)
         grace = min(self._session.grace, _SHORT_GRACE) if self.slots_left else self._session.grace
         keys = await self._new(record, _tickets(count), grace)
         if isinstance(keys, list):
@@ -204,7 +207,7 @@ class Source:
         if not (entries := await self._take(stock, count)):
             raise self._without_reserve(keys, stock)
         _LOG.warning("warning: %s. The reserve has key slots for %d more encryptions.", keys.message, self.slots_left)
-        return await self._from_stock(record, stock, entries)
+        return await self._from_reserve(record, stock, entries)
 
     async def _new(
         self, record: KeyRecord, tickets: Sequence[bytes], grace: float, *, ask_approvers: bool = True
@@ -228,7 +231,7 @@ class Source:
 
     # -- the reserve ---------------------------------------------------------------------------------------------------
 
-    async def _take(self, stock: Stock, count: int) -> list[Entry]:
+    async def _take(self, stock: SlotReserve, count: int) -> list[Entry]:
         """Up to ``count`` slots that no other call will get. The copy is only for a state folder without a reserve."""
         if self._stock_size == 0:
             return []
@@ -241,7 +244,7 @@ class Source:
                 break
         return entries
 
-    async def _from_stock(self, record: KeyRecord, stock: Stock, entries: Sequence[Entry]) -> list[SlotKey]:
+    async def _from_reserve(self, record: KeyRecord, stock: SlotReserve, entries: Sequence[Entry]) -> list[SlotKey]:
         tickets, checks = zip(*entries, strict=True)
         slots = new_slots(self._keys.identity.public, tickets)
         wanted = [Header.of(self.digest, record.epoch, *each).to_bytes() for each in zip(slots, checks, strict=True)]
@@ -256,7 +259,7 @@ class Source:
             raise _not_confirmed(record, found)
         return keys
 
-    def _without_reserve(self, error: KeyquorumError, stock: Stock) -> KeyquorumError:
+    def _without_reserve(self, error: KeyquorumError, stock: SlotReserve) -> KeyquorumError:
         """Adds to the failure to confirm a slot why the reserve cannot help."""
         if not isinstance(error, _NotConfirmedError):
             return error.with_traceback(None)
@@ -274,7 +277,7 @@ class Source:
             ),
         )
 
-    async def _top_up(self, record: KeyRecord, stock: Stock) -> None:
+    async def _top_up(self, record: KeyRecord, stock: SlotReserve) -> None:
         """The caller has its keys, so a failure is only a warning."""
         if self._stock_size == 0 or self._filling or self._failed.pauses() or self._needs_approvals:
             return
@@ -296,7 +299,7 @@ class Source:
             self._resize_at = time.monotonic() + _RESIZE_SECONDS
         return min(self._default_size if self._stock_size is None else self._stock_size, most_slots(record.quorum))
 
-    async def _fill(self, record: KeyRecord, stock: Stock) -> bool:
+    async def _fill(self, record: KeyRecord, stock: SlotReserve) -> bool:
         """Replace the used slots. Returns whether any were missing."""
         size = await self._size(record)
         if stock.size and stock.left >= size:
@@ -313,7 +316,7 @@ class Source:
         await asyncio.to_thread(stock.fill, entries, size)
         return True
 
-    async def _fill_copy(self, record: KeyRecord, stock: Stock, spare: int | None) -> None:
+    async def _fill_copy(self, record: KeyRecord, stock: SlotReserve, spare: int | None) -> None:
         """Renew the coordinator's copy if its ``spare`` slots are too few."""
         size = spare_size(await self._size(record))
         if spare is not None and spare < size and time.monotonic() >= self._renew_copy_at:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.release.slots import MAX_SLOTS, Scope
+from keyquorum_core.release.slots import MAX_SLOTS, SlotScope
 from keyquorum_core.release.stock_copy import ENTRY
 
 Entry = tuple[bytes, bytes]
@@ -47,14 +47,14 @@ class Level:
     size: int
 
 
-class Stock:
+class SlotReserve:
     """One reserve in the state folder's database. The methods block, and any thread may call them.
 
     ``made_for`` is a digest of all that the slots depend on. A damaged entry gives no wrong key, because a key must
     match its check. If the database cannot be written, its slots are not used, and a reserve in memory replaces it.
     """
 
-    def __init__(self, state_dir: Path, scope: Scope, epoch: int, made_for: bytes) -> None:
+    def __init__(self, state_dir: Path, scope: SlotScope, epoch: int, made_for: bytes) -> None:
         self._state_dir = state_dir
         self._scope = scope
         self._epoch = epoch

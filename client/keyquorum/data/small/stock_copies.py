@@ -13,11 +13,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from keyquorum.cluster.session import Session
-from keyquorum.data.small.stock import Entry, Stock
+from keyquorum.data.small.stock import Entry, SlotReserve
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.release.slots import Scope
-from keyquorum_core.release.stock_copy import open_stock, sign_stock, spare_digest
+from keyquorum_core.release.slots import SlotScope
+from keyquorum_core.release.stock_copy import open_reserve, sign_reserve, spare_digest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
@@ -25,10 +25,10 @@ _LOG: Final = logging.getLogger("keyquorum")
 _CLAIM_ATTEMPTS: Final = 20
 
 
-class StockCopies:
+class ReserveCopies:
     """The copy of one scope. A cipher works without it, so a failure is only a warning."""
 
-    def __init__(self, session: Session, scope: Scope, identity: Identity) -> None:
+    def __init__(self, session: Session, scope: SlotScope, identity: Identity) -> None:
         self._session = session
         self._scope = scope
         self._identity = identity
@@ -38,7 +38,7 @@ class StockCopies:
         self.exists = False
         """Whether the coordinator then had a valid copy, even an empty one."""
 
-    async def count(self, stock: Stock) -> int | None:
+    async def count(self, stock: SlotReserve) -> int | None:
         """How many slots the copy has for this reserve's epoch, or None if the coordinator does not say."""
         try:
             await self._read(stock)
@@ -47,14 +47,14 @@ class StockCopies:
             return None
         return self.left
 
-    async def replace(self, stock: Stock, entries: Sequence[Entry]) -> None:
+    async def replace(self, stock: SlotReserve, entries: Sequence[Entry]) -> None:
         """Store these slots, which must not be in any reserve."""
         try:
             await self._write(stock, entries)
         except KeyquorumError as error:
             self._warn(error)
 
-    async def claim(self, stock: Stock, count: int) -> bool:
+    async def claim(self, stock: SlotReserve, count: int) -> bool:
         """Move up to ``count`` slots into the reserve, and return whether any moved. A crash only loses them."""
         async with self._claiming:
             for attempt in range(1, _CLAIM_ATTEMPTS + 1):
@@ -67,7 +67,7 @@ class StockCopies:
                         break
         return False
 
-    async def _claim(self, stock: Stock, count: int) -> bool:
+    async def _claim(self, stock: SlotReserve, count: int) -> bool:
         envelope, entries = await self._read(stock)
         # A coordinator that was restored, or that lies, can show slots that were claimed before.
         known = await asyncio.to_thread(stock.known)
@@ -80,10 +80,12 @@ class StockCopies:
             await asyncio.to_thread(stock.adopt, entries[:count])
         return bool(entries)
 
-    async def _read(self, stock: Stock) -> tuple[bytes, list[Entry]]:
+    async def _read(self, stock: SlotReserve) -> tuple[bytes, list[Entry]]:
         envelope = await self._exchange(b"")
         try:
-            entries = await asyncio.to_thread(open_stock, envelope, self._identity.public, spare_digest(stock.made_for))
+            entries = await asyncio.to_thread(
+                open_reserve, envelope, self._identity.public, spare_digest(stock.made_for)
+            )
         except KeyquorumError:  # it is missing, forged, or for another epoch
             self.exists = False
             entries = []
@@ -92,8 +94,8 @@ class StockCopies:
         self.left = len(entries)
         return envelope, entries
 
-    async def _write(self, stock: Stock, entries: Sequence[Entry], replaces: bytes = b"") -> None:
-        envelope = await asyncio.to_thread(sign_stock, self._identity, spare_digest(stock.made_for), entries)
+    async def _write(self, stock: SlotReserve, entries: Sequence[Entry], replaces: bytes = b"") -> None:
+        envelope = await asyncio.to_thread(sign_reserve, self._identity, spare_digest(stock.made_for), entries)
         await self._exchange(envelope, replaces)
         self.exists = True
         self.left = len(entries)

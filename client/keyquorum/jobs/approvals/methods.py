@@ -11,11 +11,11 @@ from itertools import count
 from typing import Final
 
 from keyquorum.cluster.arguments import JobId, Time, job_id_of, unix_time, words, wrong
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.heirs import steps_of
-from keyquorum.cluster.report import Needs, Report
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
-from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, no_such_request, open_request
+from keyquorum.jobs.approvals.requests import ApprovalRecord, VerifiedApprovalRequest, no_such_request, open_request
 from keyquorum.jobs.methods import JobMethods
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.approvals import (
@@ -131,7 +131,7 @@ class ApprovalMethods:
         last = 0 if refuse else max(now, statements.reached(lambda each: each.ledger_time)) + PATIENCE
         after = "" if refuse else statements.newest(value.follows).digest
         content = await asyncio.to_thread(value.signed, me.identity, self._session.profile.roster, now, after, last)
-        with Report(Needs.DECISION, "Repeat the command.") as report:
+        with CommandReport(RequiredOutcome.DECISION, "Repeat the command.") as report:
             await report.enter(changes, content, "your refusal" if refuse else "your approval", restricts=bool(refuse))
         if refuse:
             with contextlib.suppress(KeyquorumError):
@@ -146,7 +146,7 @@ class ApprovalMethods:
         decisions = {name: APPROVED} | (await self._decisions([opened], people))[digest]  # this quorum can be behind
         return opened.record(name, decisions | ({name: REFUSED + refuse} if refuse else {}))
 
-    async def _warn_if_replaced(self, refusal: Approval, before: str, opened: Opened | None) -> None:
+    async def _warn_if_replaced(self, refusal: Approval, before: str, opened: VerifiedApprovalRequest | None) -> None:
         """The coordinator could hide a later request, so that this refusal seems to end the releases."""
         later = before.removeprefix(REPLACED) if before.startswith(REPLACED) else None
         # An earlier refusal, which may have ended with an error, has taken the place of that word.
@@ -200,7 +200,7 @@ class ApprovalMethods:
 
     async def _ask(
         self, people: Iterable[str], reason: str, end: int, document: bytes, key: str = "", classification: str = ""
-    ) -> Opened:
+    ) -> VerifiedApprovalRequest:
         changes, me, roster = self._changes(), await self._session.unlocked("owner"), self._session.profile.roster
         to = tuple(sorted(set(people)))
         for each in to:
@@ -227,18 +227,18 @@ class ApprovalMethods:
         )
         content = await asyncio.to_thread(value.signed, me.identity, roster, int(self._session.clock()))
         # It gives no rights, so it need not be decided.
-        with Report(Needs.LEDGER, "Repeat the command.", warns=False) as report:
+        with CommandReport(RequiredOutcome.LEDGER, "Repeat the command.", warns=False) as report:
             await report.enter(changes, content, "your request", restricts=True)
         return await asyncio.to_thread(open_request, content, roster.cluster_id)
 
-    def _changes(self) -> Changes:
+    def _changes(self) -> ClusterChanges:
         protocol_of(self._session.profile.roster).require("approvals")
         return self._session.changes("owner")
 
-    async def _request(self, digest: str) -> Opened | None:
+    async def _request(self, digest: str) -> VerifiedApprovalRequest | None:
         return next((opened for opened in await self._requests() if opened.digest == digest), None)
 
-    async def _requests(self) -> list[Opened]:
+    async def _requests(self) -> list[VerifiedApprovalRequest]:
         found, cluster_id = {}, self._session.profile.roster.cluster_id
         for content in await self._changes().approval_requests():
             with contextlib.suppress(KeyquorumError):  # one bad request must not hide the others
@@ -263,7 +263,9 @@ class ApprovalMethods:
         steps = await steps_of(self._changes(), name)
         return any(step.heir_fingerprint == fingerprint and step.heir != name for _, step in steps)
 
-    async def _decisions(self, requests: Sequence[Opened], people: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    async def _decisions(
+        self, requests: Sequence[VerifiedApprovalRequest], people: Mapping[str, str]
+    ) -> dict[str, dict[str, str]]:
         """For each request, what the decision of each person means. Only a refusal counts before it is decided."""
         topics = {
             (each.digest, name): decision(each.digest, people[name])

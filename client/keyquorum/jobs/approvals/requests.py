@@ -51,7 +51,7 @@ class ApprovalRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class VerifiedApprovalRequest:
     """A verified request. ``scope`` and ``lines`` follow from the same signed bytes."""
 
     digest: str
@@ -90,7 +90,7 @@ def _beginning_with(word: str, decisions: Mapping[str, str]) -> dict[str, str]:
     return {name: means.removeprefix(word) for name, means in decisions.items() if means.startswith(word)}
 
 
-def open_request(content: bytes, cluster_id: str) -> Opened:
+def open_request(content: bytes, cluster_id: str) -> VerifiedApprovalRequest:
     """Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``BULLETIN``.
 
     The names in it need no proof: custodians compute the scope from the real ones, so false names permit nothing."""
@@ -108,14 +108,16 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
     if not request.document:
         line = f"+ EVERY release of key {request.key_id}, classification {request.classification}, to this asker"
         scope = request.asker.for_period(request.key_id, request.classification)
-        return Opened(change.digest, request, scope, (f"{line} and its jobs", _DERIVED, *_delegate_lines(request)))
+        return VerifiedApprovalRequest(
+            change.digest, request, scope, (f"{line} and its jobs", _DERIVED, *_delegate_lines(request))
+        )
     document = parse_request(request.document)
     where = f"key {document.key_id}, classification {document.classification}"
     labels = f"  epoch {document.epoch}, export control {document.export_control or 'none'}"
     lines = _key_lines(document, where) if isinstance(document, KeyRequest) else _job_lines(document, where)
     scope = request.asker.for_document(hashlib.sha256(request.document).hexdigest())
     lines = (*lines, labels, *_workload_lines(document.delegate))
-    return Opened(change.digest, request, scope, _escaped(lines))
+    return VerifiedApprovalRequest(change.digest, request, scope, _escaped(lines))
 
 
 def _escaped(lines: Iterable[str]) -> tuple[str, ...]:

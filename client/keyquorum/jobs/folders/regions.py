@@ -16,9 +16,9 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.held_epochs import HeldEpochs
+from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.cluster.connection import ClientConnection
+from keyquorum.cluster.held_epochs import EpochListings
 from keyquorum.cluster.profile import Profile
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.errors import KeyquorumError
@@ -40,9 +40,9 @@ class Regions:
         self._known: list[str] = []
         self._asked = -math.inf
         self._hints: Sequence[pb.CustodianHealth] = ()
-        self._stated: HeldEpochs | None = None
+        self._stated: EpochListings | None = None
 
-    async def hints(self, connection: Connection) -> Sequence[pb.CustodianHealth]:
+    async def hints(self, connection: ClientConnection) -> Sequence[pb.CustodianHealth]:
         """What the coordinator says of each custodian. It is at most a minute old."""
         if time.monotonic() - self._asked > _KEEP_SECONDS:
             self._stated = None
@@ -54,18 +54,18 @@ class Regions:
             self._asked = time.monotonic() if self._known else -math.inf
         return self._hints
 
-    async def stated(self, connection: Connection, profile: Profile) -> HeldEpochs:
+    async def stated(self, connection: ClientConnection, profile: Profile) -> EpochListings:
         """The custodians' signed descriptions, to confirm the :meth:`hints`. Raises ``NO_QUORUM``."""
         stated = self._stated
         if stated is None:
-            reading = await Changes(connection, profile).status((), patient=True, outlook=False)
+            reading = await ClusterChanges(connection, profile).status((), patient=True, outlook=False)
             reading.statements.agreed("the regions", lambda each: each.cluster_id)
-            stated = await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+            stated = await asyncio.to_thread(EpochListings, profile.quorum, reading.statements, reading.attachments, {})
         self._stated = stated
         return stated
 
     async def spell(
-        self, connection: Connection, given: Iterable[str], profile: Profile | None = None
+        self, connection: ClientConnection, given: Iterable[str], profile: Profile | None = None
     ) -> tuple[str, ...]:
         """The regions for the manifest. Raises :class:`MalformedError` for a text that cannot be a region.
 

@@ -15,7 +15,7 @@ from keyquorum.cluster.arguments import Time, unix_time, words, wrong
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing, revocation_report
+from keyquorum.data.listing import DataSetChanges, revocation_report
 from keyquorum.jobs.folders.code import code_of, exactly
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
@@ -150,7 +150,7 @@ class GrantMethods:
         owner, connection, listing = (
             await self._session.unlocked("owner"),
             self._session.connection("owner"),
-            await Listing.of(self._session),
+            await DataSetChanges.of(self._session),
         )
         if header.description.owner_identity != owner.identity.public:
             grant = replace(grant, signer=owner.identity.public)
@@ -178,7 +178,7 @@ class GrantMethods:
         return GrantRecord(grant, owner.name, header.description.name, "active" if decided else "pending", replaced)
 
     async def _list(
-        self, listing: Listing, header: DataSetHeader, grant: Grant, rival: str
+        self, listing: DataSetChanges, header: DataSetHeader, grant: Grant, rival: str
     ) -> tuple[bool, tuple[str, ...]]:
         """List a grant. Returns whether it is decided, and the replaced grants that were not revoked before."""
         known = [each for each in await self._stored_grants() if each.grant.data_sha256 == header.digest]
@@ -287,7 +287,7 @@ class GrantMethods:
         whether the revocation is committed, and by when it will be in force everywhere.
         """
         grant_id = normalise_name(grant_id)
-        if (listing := await Listing.of(self._session)) is not None:
+        if (listing := await DataSetChanges.of(self._session)) is not None:
             if not _ID.fullmatch(grant_id):
                 step = "Nothing was revoked. `keyquorum grant list` shows the whole id."
                 raise wrong("the grant's id", "32 hexadecimal digits", grant_id, step)

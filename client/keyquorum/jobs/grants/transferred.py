@@ -36,7 +36,7 @@ async def suspended_rights(session: Session, owners: Collection[str], *, counts_
 
     The custodians judge them only if one of these ``owners`` was ever transferred, if history is missing, or if a grant
     ``counts_runs`` and a later roster may have replaced the ledger."""
-    from keyquorum_runtime.outlook.prospects import Outlooks
+    from keyquorum_runtime.outlook.prospects import DryRuns
 
     changes = session.changes("owner")
     transfers = [transferred(owner) for owner in sorted(owners)]
@@ -52,5 +52,5 @@ async def suspended_rights(session: Session, owners: Collection[str], *, counts_
         _LOG.warning(message, error.reason)
         return {}
     given = session.profile.roster, reading.statements, reading.attachments, reading.subjects
-    outlooks = await asyncio.to_thread(Outlooks, *given)
+    outlooks = await asyncio.to_thread(DryRuns, *given)
     return {right: state for words, state in _STATES_BY_REFUSAL.items() for right in outlooks.refused_because(words)}

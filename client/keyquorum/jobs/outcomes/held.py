@@ -14,9 +14,9 @@ from keyquorum.jobs.outcomes.results import Result, ResultFiles, fetch_result
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.datasets.review import Decision, HeldEnd, Lock, read_frame, read_start
+from keyquorum_core.datasets.review import HeldEnd, Lock, ReviewDecision, read_frame, read_start
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError, printable
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
@@ -117,7 +117,7 @@ def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys
             f"the result of job {lock.job_id} is held for {manifest.delegate.name}, who submitted the job",
             next_step="Fetch it with that key, or submit the job again yourself.",
         )
-    decided = Decision.among(envelopes, subject, me.name, others)
+    decided = ReviewDecision.among(envelopes, subject, me.name, others)
     for name, decision in decided.items():
         if not decision.approved:
             why = printable(decision.content(own).decode(errors="replace")) or "no reason was sent"
@@ -144,7 +144,7 @@ def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys
 class Limited(io.RawIOBase):
     """The next ``size`` bytes of a stream."""
 
-    def __init__(self, source: Source, size: int) -> None:
+    def __init__(self, source: ByteSource, size: int) -> None:
         self._source, self._left = source, size
 
     def readinto(self, buffer: memoryview, /) -> int:  # type: ignore[override]

@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
@@ -110,7 +110,7 @@ class RanksLogReader:
 
 
 async def read_log(
-    connection: Connection,
+    connection: ClientConnection,
     job_id: str,
     job_key: Callable[[], Awaitable[tuple[int, DerivedKey]]],
     result: Callable[[], Awaitable[Result]],

@@ -11,10 +11,10 @@ from keyquorum.jobs.outcomes.verify import OutcomeBytes
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.release.protocol import Receipt
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, to_verify
 
 
-def outcome_from_wire(claimed: Claimed[pb.Outcome]) -> OutcomeBytes:
+def outcome_from_wire(claimed: UnverifiedValue[pb.Outcome]) -> OutcomeBytes:
     """The parts of the coordinator's answer. None of them is verified yet."""
     message = to_verify(claimed)
     return replace(_release(message, message.job), ranks=tuple(_release(each, message.job) for each in message.ranks))
@@ -23,7 +23,7 @@ def outcome_from_wire(claimed: Claimed[pb.Outcome]) -> OutcomeBytes:
 def outcome_from_bytes(data: bytes) -> OutcomeBytes:
     """The same for a serialised ``Outcome``. Raises :class:`MalformedError`."""
     try:
-        return outcome_from_wire(as_claimed(pb.Outcome.FromString(data)))
+        return outcome_from_wire(as_unverified(pb.Outcome.FromString(data)))
     except DecodeError:
         raise MalformedError(Reason.MALFORMED, "the worker's proof cannot be read") from None
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -39,7 +39,7 @@ class _Pipe(io.RawIOBase):
 
 
 @asynccontextmanager
-async def piped(consume: Callable[[Source], None]) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
+async def piped(consume: Callable[[ByteSource], None]) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
     """Yields a function that passes bytes to ``consume``, which runs in a thread. The thread ends with the block.
 
     An :class:`OSError` of ``consume`` is raised at once. Its other errors are raised only if the block raises none:
@@ -68,7 +68,7 @@ async def piped(consume: Callable[[Source], None]) -> AsyncIterator[Callable[[by
 
 
 @asynccontextmanager
-async def at_once(consume: Callable[[Source], None]) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
+async def at_once(consume: Callable[[ByteSource], None]) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
     """As :func:`piped`, for so few bytes that a thread would take longer. ``consume`` runs after the block."""
     pieces: list[bytes] = []
 

@@ -20,7 +20,7 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.jobs.outcomes.piping import at_once, piped
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_size
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
@@ -367,7 +367,7 @@ def _decrypt(
     total: int,
     progress: ProgressCallback,
     take: Callable[[DecryptingReader], None],
-    source: Source,
+    source: ByteSource,
 ) -> None:
     def report(done: int) -> None:
         progress(Progress(Stage.DECRYPT, done, total))

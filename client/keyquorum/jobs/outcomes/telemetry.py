@@ -14,18 +14,18 @@ from dataclasses import dataclass
 
 import grpc.aio
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs.outcomes.verify import VerifiedRelease
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.telemetry import (
     Batch,
-    Chain,
-    Record,
+    TelemetryChain,
+    TelemetryEvent,
     open_records,
     worker_digest,
 )
-from keyquorum_core.leaves.types import Telemetry as TelemetryLeaf
+from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.merkle import verify_inclusion
 from keyquorum_core.ledger.tlog_proof import TlogProof
@@ -102,7 +102,7 @@ class Telemetry:
         }
 
 
-async def fetch_batches(connection: Connection, job_id: str) -> list[BatchBytes]:
+async def fetch_batches(connection: ClientConnection, job_id: str) -> list[BatchBytes]:
     """Fetch a job's telemetry from the coordinator, without verifying it. Raises the coordinator's error, and
     :class:`MalformedError` (``TOO_LARGE``)."""
     backoff = connection.backoff()
@@ -113,7 +113,7 @@ async def fetch_batches(connection: Connection, job_id: str) -> list[BatchBytes]
             await connection.pause(error, backoff)
 
 
-async def _batches(connection: Connection, job_id: str) -> list[BatchBytes]:
+async def _batches(connection: ClientConnection, job_id: str) -> list[BatchBytes]:
     out: list[BatchBytes] = []
     total = 0
     request = pb.GetTelemetryRequest(job_id=job_id)
@@ -146,7 +146,7 @@ def verify_telemetry(
     job, signer = release.binding.job_id, release.signer
     maker, worker = signer.to_bytes(), worker_digest(signer)
     purpose = key.purpose_key("telemetry")
-    chain = Chain(job, signer)
+    chain = TelemetryChain(job, signer)
     records: list[TelemetryRecord] = []
     others = 0
     for each in batches:
@@ -155,7 +155,7 @@ def verify_telemetry(
             continue
         batch = chain.take(each.statement)
         logged = _check_logged(each, batch, roster, quorum, now)
-        opened: tuple[Record, ...] = open_records(purpose, each.content, batch, maker)
+        opened: tuple[TelemetryEvent, ...] = open_records(purpose, each.content, batch, maker)
         records += [
             TelemetryRecord(record.time, record.event, dict(record.values), batch.sequence, logged) for record in opened
         ]

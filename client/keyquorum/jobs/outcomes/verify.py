@@ -35,8 +35,8 @@ from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.manifest import (
+    KeyCommitment,
     Manifest,
-    Opening,
     ResultStatement,
     check_window,
     open_opening,
@@ -47,13 +47,13 @@ from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.ledger.merkle import verify_inclusion
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
-from keyquorum_core.release.answers import check_leaf
+from keyquorum_core.release.answers import check_ledger_entry
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import (
     RECEIPT_SKEW,
-    Leaf,
     Receipt,
-    Window,
+    ReleaseEntry,
+    WindowStatement,
     open_window,
     verify_identity_signature,
     verify_receipt,
@@ -89,8 +89,8 @@ class VerifiedOutcome:
 
     manifest: Manifest
     binding: JobBinding
-    opening: Opening
-    leaf: Leaf
+    opening: KeyCommitment
+    leaf: ReleaseEntry
     proof: TlogProof
     logged: QuorumCheckpoint
     evidence: EvidenceDocument
@@ -108,8 +108,8 @@ class VerifiedRelease:
 
     manifest: Manifest
     binding: JobBinding
-    opening: Opening
-    leaf: Leaf
+    opening: KeyCommitment
+    leaf: ReleaseEntry
     proof: TlogProof
     logged: QuorumCheckpoint
     evidence: EvidenceDocument
@@ -126,7 +126,7 @@ class VerifiedRelease:
 class AttestedWorker(NamedTuple):
     """A machine whose evidence a quorum has accepted. The members are those of :class:`VerifiedOutcome`."""
 
-    leaf: Leaf
+    leaf: ReleaseEntry
     proof: TlogProof
     logged: QuorumCheckpoint
     evidence: EvidenceDocument
@@ -140,7 +140,7 @@ class OpenedJob(NamedTuple):
 
     manifest: Manifest
     binding: JobBinding
-    opening: Opening
+    opening: KeyCommitment
 
 
 def open_job(manifest: bytes, opening: bytes, owner: PublicIdentity, job: str) -> OpenedJob:
@@ -242,10 +242,10 @@ def verify_worker(
     of_result: bool = False,
 ) -> AttestedWorker:
     """The checks of :func:`verify_release` after those of the owner's documents. ``manifest`` is verified."""
-    leaf = Leaf.parse(outcome.leaf)
+    leaf = ReleaseEntry.parse(outcome.leaf)
     evidence = EvidenceDocument.parse(outcome.evidence)
     # A coordinator could pair a real release with the evidence and signing key of its own machine.
-    check_leaf(leaf, binding, recipient="worker", recipient_public=evidence.hpke_key, evidence=outcome.evidence)
+    check_ledger_entry(leaf, binding, recipient="worker", recipient_public=evidence.hpke_key, evidence=outcome.evidence)
     # Honest custodians release nothing outside the manifest's time.
     check_window(manifest, leaf.time)
     proof, logged, decided = _check_ledger(outcome.leaf_proof, leaf, roster, now)
@@ -262,7 +262,12 @@ def verify_worker(
 
 
 def _receipts_of_trusted_keys(
-    outcome: OutcomeBytes, manifest: Manifest, binding: JobBinding, leaf: Leaf, roster: Roster, made_for: MadeFor
+    outcome: OutcomeBytes,
+    manifest: Manifest,
+    binding: JobBinding,
+    leaf: ReleaseEntry,
+    roster: Roster,
+    made_for: MadeFor,
 ) -> tuple[tuple[str, ...], dict[str, KeyquorumError]]:
     """The quorum that has signed with the keys of the present roster or of the epoch's, and the invalid receipts."""
     quorum = made_for.quorum
@@ -285,7 +290,7 @@ def _receipts_of_trusted_keys(
 
 
 def _receipts_of_replaced_keys(
-    outcome: OutcomeBytes, manifest: Manifest, binding: JobBinding, leaf: Leaf, made_for: MadeFor
+    outcome: OutcomeBytes, manifest: Manifest, binding: JobBinding, leaf: ReleaseEntry, made_for: MadeFor
 ) -> tuple[str, ...]:
     """The quorum that has signed with the keys of one roster in between, if that roster was in force for the job.
 
@@ -308,7 +313,9 @@ def _receipts_of_replaced_keys(
     return ()
 
 
-def _check_ledger(data: bytes, leaf: Leaf, roster: Roster, now: int) -> tuple[TlogProof, QuorumCheckpoint, bool]:
+def _check_ledger(
+    data: bytes, leaf: ReleaseEntry, roster: Roster, now: int
+) -> tuple[TlogProof, QuorumCheckpoint, bool]:
     """Check that the ledger contains the release, under a checkpoint that a quorum of custodians cosigned."""
     trust = roster.log_trust()
     if trust is None:
@@ -333,7 +340,7 @@ def _check_ledger(data: bytes, leaf: Leaf, roster: Roster, now: int) -> tuple[Tl
     return proof, logged, trust.decides(seen.current)
 
 
-def _check_development(leaf: Leaf, evidence: EvidenceDocument) -> None:
+def _check_development(leaf: ReleaseEntry, evidence: EvidenceDocument) -> None:
     """Check that the leaf and the evidence agree on development hardware. Custodians check their own appraisals."""
     if leaf.development != claims_development(evidence):
         raise RefusedError(
@@ -359,7 +366,7 @@ def _check_artifacts(statement: ResultStatement) -> None:
 
 
 def _require_one_roster(
-    outcome: OutcomeBytes, manifest: Manifest, job: JobBinding, leaf: Leaf, present: Roster, made_for: MadeFor
+    outcome: OutcomeBytes, manifest: Manifest, job: JobBinding, leaf: ReleaseEntry, present: Roster, made_for: MadeFor
 ) -> None:
     """Check that the accepted receipts do not need keys of both rosters to be a quorum.
 
@@ -381,7 +388,12 @@ def _require_one_roster(
 
 
 def _check_receipts(
-    outcome: OutcomeBytes, manifest: Manifest, job: JobBinding, leaf: Leaf, rosters: Sequence[Roster], made_for: MadeFor
+    outcome: OutcomeBytes,
+    manifest: Manifest,
+    job: JobBinding,
+    leaf: ReleaseEntry,
+    rosters: Sequence[Roster],
+    made_for: MadeFor,
 ) -> tuple[tuple[str, ...], dict[str, KeyquorumError]]:
     good: set[str] = set()
     doubts: dict[str, KeyquorumError] = {}
@@ -408,7 +420,7 @@ def _check_receipts(
     return tuple(sorted(good)), doubts
 
 
-def _window(statement: bytes, name: str, rosters: Sequence[Roster], now: int) -> tuple[Window, PublicIdentity]:
+def _window(statement: bytes, name: str, rosters: Sequence[Roster], now: int) -> tuple[WindowStatement, PublicIdentity]:
     """Verify a custodian's window statement with its identity in one of the rosters. If it fails with each of them, the
     first roster's error is raised."""
     first: KeyquorumError | None = None

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import MadeFor, require_real, rosters_after
 from keyquorum.cluster.profile import Profile
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
-from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.epochs import key_topic
-from keyquorum_core.changes.real_epochs import ClaimedEpoch, same_committee
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch, same_committee
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.legacy.epoch_lists import old_key
@@ -23,7 +23,9 @@ from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import to_verify
 
 
-async def fetch_committee(connection: Connection, profile: Profile, job: JobBinding) -> pb.EarlierCommittee | None:
+async def fetch_committee(
+    connection: ClientConnection, profile: Profile, job: JobBinding
+) -> pb.EarlierCommittee | None:
     """The proof, or None if the epoch has the present committee. Raises as :func:`open_committee`."""
     present = profile.roster
     if not protocol_of(present).by_ledger or not present.previous:
@@ -58,10 +60,10 @@ def open_committee(proof: pb.EarlierCommittee, job: JobBinding, present: Roster)
             expected=f"{job.key_id} epoch {job.epoch}",
             actual=f"{plan.key_id} epoch {plan.epoch}",
         )
-    claimed, then = ClaimedEpoch(job.key_id, job.epoch, certificate.digest), known[plan.roster_digest]
-    statements = Statements(present, _question(job, certificate.digest), dict(proof.statements), {})
+    claimed, then = UnverifiedEpoch(job.key_id, job.epoch, certificate.digest), known[plan.roster_digest]
+    statements = LedgerStatements(present, _question(job, certificate.digest), dict(proof.statements), {})
     # The reader may have a renewal of the custodians' roster, and a decided certificate stays decided.
-    if not claimed.is_decided(statements.under_any_roster, present.quorum_of()):
+    if not claimed.is_committed(statements.under_any_roster, present.quorum_of()):
         # A quorum of an earlier roster could invent a certificate, so that its own receipts count.
         require_real(claimed, statements, present.quorum_of(), may_be_older=not then.cluster_id)
     return MadeFor(plan.quorum, then, later=rosters_after(then, present, known))

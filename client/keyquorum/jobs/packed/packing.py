@@ -19,7 +19,7 @@ from typing import BinaryIO, Final
 
 from google.protobuf.message import DecodeError
 
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.files.streams import open_file, writing
 from keyquorum.cluster.keys import MadeFor
 from keyquorum.cluster.profile import Profile
@@ -45,7 +45,7 @@ from keyquorum_core.datasets.review import is_held
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import Manifest, Opening, ResultStatement
+from keyquorum_core.job.manifest import KeyCommitment, Manifest, ResultStatement
 from keyquorum_core.job.private import reveal
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
@@ -53,7 +53,7 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.atomic import write_new
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, to_verify
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 
 JOB_MAGIC: Final = b"keyquorum-job-v1\n"
@@ -189,7 +189,7 @@ def pack(
             piece = bundle.piece(done)
             file.write(memoryview(piece))
             done += len(piece)
-        opening = Opening(job.job_id, key.key_check.hex(), bundle.sha256.hex(), bundle.size, confirmed=True)
+        opening = KeyCommitment(job.job_id, key.key_check.hex(), bundle.sha256.hex(), bundle.size, confirmed=True)
         own_copy = seal(owner.recipient.public, new_key.root, _own_info(job))
         _keep_own_key(own_key or _own_key_file(job.job_id), own_copy)
         # The last section has no key. With one, a stolen key file would open the job without a release.
@@ -203,7 +203,7 @@ async def _any_epoch(job: JobBinding) -> None:
 
 
 async def submit_packed(
-    connection: Connection,
+    connection: ClientConnection,
     path: Path,
     progress: ProgressCallback,
     require_usable: Callable[[JobBinding], Awaitable[None]] = _any_epoch,
@@ -231,16 +231,16 @@ async def submit_packed(
 
 
 async def fetch_packed(
-    connection: Connection,
+    connection: ClientConnection,
     profile: Profile,
     job: str,
-    claimed: Claimed[pb.Outcome],
+    claimed: UnverifiedValue[pb.Outcome],
     out: Path,
     progress: ProgressCallback,
 ) -> None:
     """Write an ended job's proofs and encrypted artifacts to ``out``. :func:`unpack` verifies them."""
     outcome = to_verify(claimed)
-    state = job_from_wire(as_claimed(outcome.job), peek_request(outcome.job.manifest).document.owner_identity, job)
+    state = job_from_wire(as_unverified(outcome.job), peek_request(outcome.job.manifest).document.owner_identity, job)
     if not outcome.statement:
         raise no_statement(state)
     if not outcome.leaf_proof:
@@ -274,7 +274,7 @@ def _verified(message: pb.Outcome, job: JobBinding, owner: PublicIdentity, roste
             made_for = open_committee(message.committee, job, roster)
         except KeyquorumError as error:
             step = f"Earlier custodians do not count: {error.message}. {step}"
-    outcome, now = outcome_from_wire(as_claimed(message)), int(time.time())
+    outcome, now = outcome_from_wire(as_unverified(message)), int(time.time())
     try:
         return verify_outcome(outcome, job=job.job_id, owner=owner, roster=roster, made_for=made_for, now=now)
     except RefusedError as error:

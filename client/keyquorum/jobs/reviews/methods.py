@@ -20,7 +20,7 @@ from keyquorum.cluster.ledger.data_uses import DataUse, find_uses
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
 from keyquorum.cluster.team import require_still_delegated
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.code import exactly
@@ -39,7 +39,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import JobCode
 from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
 from keyquorum_core.datasets.request import GRANTED, PART_BYTES, REQUEST_SECONDS, GrantRequest, Mailbox, Terms
-from keyquorum_core.datasets.review import Decision, Lock, is_held
+from keyquorum_core.datasets.review import Lock, ReviewDecision, is_held
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -157,7 +157,7 @@ class ReviewMethods:
         me, found = await self._session.unlocked("owner"), []
         await publish_mailbox(self._session)
         for each in await self._review_items():
-            decision, answer = Decision.peek(each.decision) if each.decision else None, ""
+            decision, answer = ReviewDecision.peek(each.decision) if each.decision else None, ""
             request = None if JOB_ID.fullmatch(each.id) and not each.request else GrantRequest.open(each.request)
             # The coordinator could list the caller's request as another's or as a result, so that nothing is verified.
             if request and (request.id, request.sender, request.owner) != (each.id, each.sender, each.owner):
@@ -167,7 +167,7 @@ class ReviewMethods:
                 if request.sender_identity != me.identity.public:
                     raise RefusedError(Reason.DIGEST, "the coordinator lists a request that you did not sign")
                 signers = {request.owner: request.owner_identity}
-                decision = Decision.among([each.decision], request.digest, me.name, signers).get(request.owner)
+                decision = ReviewDecision.among([each.decision], request.digest, me.name, signers).get(request.owner)
                 answer = visible(decision.content(me.recipient).decode(errors="replace")) if decision else ""
             state = "waiting" if decision is None else "approved" if decision.approved else "refused"
             names = visible(each.sender[:64]), visible(each.owner[:64])
@@ -383,7 +383,7 @@ class ReviewMethods:
 
     async def _require_no_grant(self, request: GrantRequest) -> None:
         """The coordinator could keep the grant of an approval, report a failure, and then accept a refusal."""
-        if (listing := await Listing.of(self._session)) is None:
+        if (listing := await DataSetChanges.of(self._session)) is None:
             return
         listed = await listing.grants_to(request.data, request.sender)
         if ids := {each.id for each in listed if each.issued_at == request.issued_at}:
@@ -539,7 +539,7 @@ class ReviewMethods:
 
     async def _decide(self, item_id: str, subject: str, to: str, hpke: bytes, approved: bool, content: bytes) -> None:
         me = await self._session.unlocked("owner")
-        decision = Decision(subject, me.name, to, approved)
+        decision = ReviewDecision(subject, me.name, to, approved)
         envelope = (decision.carrying(content, hpke) if hpke else decision).sign(me.identity)
         ignored(
             await self._session.connection("owner").unary(

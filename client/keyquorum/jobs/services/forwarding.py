@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NoReturn
 
-from keyquorum.jobs.channel import AttestedChannel, Dialer, Proven
+from keyquorum.jobs.channel import AttestedChannel, ChannelDialer, Proven
 from keyquorum.jobs.services.public_file import PublicFile
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
@@ -55,7 +55,7 @@ class Forwarder:
         )
         roots = tuple(pem.encode() for pem in roster.coordinator_tls)
         explain = partial(from_rpc_error, peer=f"the coordinator at {file.address}")
-        self._dialer = Dialer(partial(connect, TlsIdentity(b"", b""), roots), explain, time.time)
+        self._dialer = ChannelDialer(partial(connect, TlsIdentity(b"", b""), roots), explain, time.time)
 
     async def serve(self, listener: socket.socket, ready: Callable[[], None]) -> NoReturn:
         """Verify the service, call ``ready``, and serve until cancelled. Raises the error of the first channel."""

@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from keyquorum.cluster.changes import Reading
-from keyquorum.cluster.heirs import givers, rivals
-from keyquorum.cluster.report import Needs, Report
-from keyquorum.data.listing import Listing, has_ended, ledger_report, with_entry
+from keyquorum.cluster.heirs import previous_owners, rivals
+from keyquorum.cluster.report import CommandReport, RequiredOutcome
+from keyquorum.data.listing import DataSetChanges, has_ended, ledger_report, with_entry
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended, withdrawn
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
@@ -23,14 +23,14 @@ from keyquorum_core.legacy.revocation_lists import revoked
 
 
 @dataclass(frozen=True, slots=True)
-class Version:
+class ServiceVersion:
     """An id in the list of ``identity``. The list does not prove that it is the id of that identity's service."""
 
     identity: PublicIdentity
     id: str
 
 
-class ServiceListing(Listing):
+class ServiceListing(DataSetChanges):
     """Also lists, updates and revokes the owner's services."""
 
     async def service(self, manifest: Manifest, service_id: str, follows: Collection[str] = ()) -> bool:
@@ -80,14 +80,14 @@ class ServiceListing(Listing):
                 return True
         return False
 
-    async def versions(self, name: str) -> tuple[Version, ...]:
+    async def versions(self, name: str) -> tuple[ServiceVersion, ...]:
         """Those of :meth:`services` that an update may follow: no identity of the owner has revoked them in any way."""
-        owner, own, found = self._owner.name, self._owner.identity.public, list[Version]()
+        owner, own, found = self._owner.name, self._owner.identity.public, list[ServiceVersion]()
         for identity in (*await self._inherited(), own):
             holders, by_name = [own], list[Topic]()
             # Another identity could have revoked a service before it was inherited.
             if identity != own:
-                holders += await givers(self._changes, owner, own)
+                holders += await previous_owners(self._changes, owner, own)
                 others = await rivals(self._changes, owner, identity, own)
                 by_name += [withdrawn(each, owner, name) for each in others]
             listed = await self._services_in(replace(self._services(name), identity=identity))
@@ -96,7 +96,7 @@ class ServiceListing(Listing):
                 for x in listed
             }
             marked = await self._existing(list(dict.fromkeys(chain(*ends.values()))))
-            found += [Version(identity, each) for each, marks in ends.items() if marked.isdisjoint(marks)]
+            found += [ServiceVersion(identity, each) for each, marks in ends.items() if marked.isdisjoint(marks)]
         return tuple(found)
 
     async def _existing(self, marks: Sequence[Topic]) -> set[Topic]:
@@ -138,7 +138,9 @@ class ServiceListing(Listing):
         if new_id not in listed or set(listed[: listed.index(new_id)]) != set(follows):
             raise has_ended(f"service {name}")
 
-    async def end_versions(self, name: str, ids: Collection[str], new_id: str, seen: Collection[Version] = ()) -> None:
+    async def end_versions(
+        self, name: str, ids: Collection[str], new_id: str, seen: Collection[ServiceVersion] = ()
+    ) -> None:
         """Withdraw ``ids``, and all versions that are inherited, in no list, or listed before the decided ``new_id``.
 
         ``ids`` are those of verified manifests. ``seen`` is from :meth:`versions`, in case a stale quorum hides some.
@@ -155,7 +157,9 @@ class ServiceListing(Listing):
             kept = tuple(each for each in value.services if each.id not in ending)
             return None if kept == value.services else replace(value, services=kept)
 
-        with Report(Needs.DECISION, "The new version is committed. Repeat the command to revoke the others.") as report:
+        with CommandReport(
+            RequiredOutcome.DECISION, "The new version is committed. Repeat the command to revoke the others."
+        ) as report:
             with report.attempt():
                 ending |= await self._listed_before(empty, new_id)
             for identity in await self._inherited_for(report):
@@ -180,7 +184,7 @@ class ServiceListing(Listing):
             )
         return set(listed[: listed.index(new_id)])
 
-    async def end_services(self, report: Report, name: str) -> None:
+    async def end_services(self, report: CommandReport, name: str) -> None:
         """Withdraw all services of this name. The ledger knows which those are, so no list is read."""
 
         async def under(identity: PublicIdentity) -> None:

@@ -19,7 +19,7 @@ from keyquorum.cluster.asking import CLOCK_SKEW
 from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import ProgressCallback, silent
-from keyquorum.cluster.session import ChangedError, Session
+from keyquorum.cluster.session import ClusterChangedError, Session
 from keyquorum.data.listing import ledger_report, revocation_report
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.methods import DataMethods
@@ -35,7 +35,7 @@ from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.grants.transferred import NEEDS_SIGNATURE, NOT_PASSED_ON, suspended_rights
 from keyquorum.jobs.privacy import choose_form
 from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.listing import ServiceListing, Version
+from keyquorum.jobs.services.listing import ServiceListing, ServiceVersion
 from keyquorum.jobs.services.origin import remember_folder
 from keyquorum.jobs.services.public_file import PublicFile
 from keyquorum.jobs.services.record import EARLIER, ServiceRecord
@@ -70,7 +70,7 @@ from keyquorum_protos.v1.coordinator_pb2 import DescribeClusterRequest
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
-from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, parts, shown, to_verify
 
 _LOG = logging.getLogger("keyquorum")
 _MAX_REPLICAS = 10_000
@@ -146,7 +146,7 @@ class ServiceMethods:
 
         try:
             made = await attempt(key, until)
-        except ChangedError:  # with the same predecessors, so a revocation in between still stops it
+        except ClusterChangedError:  # with the same predecessors, so a revocation in between still stops it
             made = await attempt(key, until)
         if listing is None:
             for each in stored:
@@ -207,7 +207,7 @@ class ServiceMethods:
         # Stolen keys of an earlier roster could have endorsed the sealing key. The secrets are not sent yet.
         try:
             await self._session.require_unchanged(to.newest_roster, to.key_id, to.epoch)
-        except ChangedError:
+        except ClusterChangedError:
             if listing is not None:
                 with suppress(KeyquorumError), ledger_report() as report:
                     await listing.end(report, [revocation_id(subject(payload))], "the version that was not sent")
@@ -418,7 +418,7 @@ class ServiceMethods:
             return replace(service, warning=warning)
         return service
 
-    async def _service(self, claimed: Claimed[pb.StoredService]) -> ServiceRecord:
+    async def _service(self, claimed: UnverifiedValue[pb.StoredService]) -> ServiceRecord:
         stored = to_verify(claimed)
         me, claimed_by = await self._session.unlocked("owner"), peek_manifest(stored.manifest)
         # An heir has several names. The coordinator could have it end the service of another one.
@@ -448,7 +448,7 @@ class ServiceMethods:
 
 
 def _predecessors(
-    listing: ServiceListing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[Version]
+    listing: ServiceListing | None, name: str, stored: Sequence[ServiceRecord], listed: Sequence[ServiceVersion]
 ) -> set[str]:
     """The ids of the versions that an update follows. Raises ``NOT_FOUND`` unless a stored one has not ended."""
     ids = {each.id for each in listed}

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from keyquorum.cluster.arguments import Time, unix_time, words, wrong
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import DataSetChanges
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.teams.record import DelegationRecord, record_of
 from keyquorum.legacy.protocol import protocol_of
@@ -104,9 +104,9 @@ class TeamMethods:
         shown = *newest.delegations, *(each for each in decided.delegations if state(each) == "ending")
         return tuple(record_of(newest.owner, newest.identity, each, state(each)) for each in shown)
 
-    async def _listing(self, *, changing: bool) -> Listing:
+    async def _listing(self, *, changing: bool) -> DataSetChanges:
         owner = await self._session.unlocked("owner")
         protocol_of(self._session.profile.roster).require("teams")
         if changing and owner.delegate is not None:
             raise only_the_teams_key(owner.name)
-        return Listing(self._session, self._session.changes("owner"), owner)
+        return DataSetChanges(self._session, self._session.changes("owner"), owner)

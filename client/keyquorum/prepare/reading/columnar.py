@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.ipc as ipc
 import pyarrow.parquet as pq
 
-from keyquorum.prepare.reading.table import Request, Table, batch_of
+from keyquorum.prepare.reading.table import ColumnRequest, Table, batch_of
 from keyquorum.prepare.reading.unpacking import BATCH_ROWS, is_repetitive
 
 _ARROW_FILE: Final = b"ARROW1\0\0"
@@ -26,7 +26,7 @@ def _table(schema: Any, chosen: Mapping[str, str], batches: Iterator[Any], rows:
 
 
 @contextmanager
-def open_parquet(path: Path, request: Request) -> Iterator[Table]:
+def open_parquet(path: Path, request: ColumnRequest) -> Iterator[Table]:
     with pa.OSFile(str(path)) as file:
         # With pre_buffer, everything that was read so far would stay in memory.
         source = pq.ParquetFile(file, pre_buffer=False)
@@ -47,7 +47,7 @@ def open_parquet(path: Path, request: Request) -> Iterator[Table]:
 
 
 @contextmanager
-def open_arrow(path: Path, request: Request) -> Iterator[Table]:
+def open_arrow(path: Path, request: ColumnRequest) -> Iterator[Table]:
     with pa.OSFile(str(path)) as file:
         # A file is a stream with a magic number before it and an index after it.
         start = len(_ARROW_FILE) if file.read(len(_ARROW_FILE)) == _ARROW_FILE else 0

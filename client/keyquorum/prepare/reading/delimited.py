@@ -21,7 +21,7 @@ import pyarrow.csv as pacsv
 
 from keyquorum.prepare.input_settings import SEPARATORS, InputSettings, normal
 from keyquorum.prepare.reading import grid
-from keyquorum.prepare.reading.table import Request, Table, refusal
+from keyquorum.prepare.reading.table import ColumnRequest, Table, refusal
 from keyquorum.prepare.reading.values import ENCODING_ADVICE
 from keyquorum_core.encoding.text_files import evident_encoding
 
@@ -94,7 +94,7 @@ class _Dialect:
                 yield cells, at
                 cells = []
 
-    def parse(self, data: bytes, width: int, first: int) -> Generator[grid.Block, None, int]:
+    def parse(self, data: bytes, width: int, first: int) -> Generator[grid.RowBlock, None, int]:
         """Parses whole rows, of which the first has the number ``first``. Returns their count."""
         if self._padding is None or b' "' not in data or not self._padding.search(data):
             names = list(map(str, range(width)))
@@ -112,7 +112,7 @@ class _Dialect:
             except pa.ArrowInvalid:
                 pass
             else:
-                yield grid.Block([each.combine_chunks() for each in table.columns], first + np.arange(len(table)))
+                yield grid.RowBlock([each.combine_chunks() for each in table.columns], first + np.arange(len(table)))
                 return len(table)
         yield from grid.blocks_of(self._regular(data, width, first))
         return sum(1 for _ in self.rows(data))
@@ -128,7 +128,7 @@ class _Dialect:
                 )
 
 
-def _header(start: bytes, request: Request) -> tuple[_Dialect, list[bytes], int, int]:
+def _header(start: bytes, request: ColumnRequest) -> tuple[_Dialect, list[bytes], int, int]:
     """Returns the dialect, the header's cells, its row number and where it ends."""
     settings = request.settings
     dialects = [_Dialect(each, settings) for each in settings.separator or SEPARATORS]
@@ -144,7 +144,7 @@ def _header(start: bytes, request: Request) -> tuple[_Dialect, list[bytes], int,
     return best
 
 
-def _blocks(pieces: Iterator[bytes], dialect: _Dialect, width: int, row: int) -> Iterator[grid.Block]:
+def _blocks(pieces: Iterator[bytes], dialect: _Dialect, width: int, row: int) -> Iterator[grid.RowBlock]:
     data = b""
     for piece in pieces:
         data += piece
@@ -160,7 +160,7 @@ def _blocks(pieces: Iterator[bytes], dialect: _Dialect, width: int, row: int) ->
 
 
 @contextmanager
-def open_csv(path: Path, request: Request) -> Iterator[Table]:
+def open_csv(path: Path, request: ColumnRequest) -> Iterator[Table]:
     with path.open("rb") as file:
         pieces, start = utf8_pieces(file, request.settings.encoding), b""
         for piece in pieces:

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from keyquorum.prepare.input_settings import SPACES, normal
-from keyquorum.prepare.reading.table import Request, Table, batch_of, folded, refusal
+from keyquorum.prepare.reading.table import ColumnRequest, Table, batch_of, folded, refusal
 from keyquorum.prepare.reading.values import CellReader
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -29,14 +29,14 @@ _TOTALS: Final = re.compile(
 
 
 @dataclass(frozen=True)
-class Block:
+class RowBlock:
     """Some rows: a binary Arrow array without nulls for each column, and a NumPy array of the rows' numbers."""
 
     columns: list[Any]
     rows: Any
 
-    def only(self, chosen: Any) -> Block:
-        return self if chosen.all() else Block([each.filter(chosen) for each in self.columns], self.rows[chosen])
+    def only(self, chosen: Any) -> RowBlock:
+        return self if chosen.all() else RowBlock([each.filter(chosen) for each in self.columns], self.rows[chosen])
 
 
 def too_long(row: int, most: int = MAX_ROW) -> MalformedError:
@@ -62,7 +62,7 @@ def cell_text(value: object, kind: str) -> str:
     return "" if value is None else str(value)
 
 
-def blocks_of(rows: Iterable[tuple[int, Sequence[str] | Sequence[bytes]]]) -> Iterator[Block]:
+def blocks_of(rows: Iterable[tuple[int, Sequence[str] | Sequence[bytes]]]) -> Iterator[RowBlock]:
     """Collects numbered rows of equal length."""
     remaining = iter(rows)
     while True:
@@ -77,10 +77,10 @@ def blocks_of(rows: Iterable[tuple[int, Sequence[str] | Sequence[bytes]]]) -> It
                 break
         if not numbers:
             return
-        yield Block([pa.array(each, pa.binary()) for each in zip(*cells, strict=True)], np.array(numbers))
+        yield RowBlock([pa.array(each, pa.binary()) for each in zip(*cells, strict=True)], np.array(numbers))
 
 
-def typed(names: Sequence[str], blocks: Iterable[Block], request: Request, *, point: bool = False) -> Table:
+def typed(names: Sequence[str], blocks: Iterable[RowBlock], request: ColumnRequest, *, point: bool = False) -> Table:
     """Chooses the columns to read, and converts them. Columns without a name need no declaration."""
     chosen = request.choose([each for each in names if normal(each) or request.read is None])
     readers = {
@@ -94,7 +94,9 @@ def typed(names: Sequence[str], blocks: Iterable[Block], request: Request, *, po
     return Table(pa.schema([(name, each.type) for name, each in readers.items()]), batches)
 
 
-def sheet_table(header: Sequence[str], blocks: Iterable[Block], request: Request, *, point: bool = False) -> Table:
+def sheet_table(
+    header: Sequence[str], blocks: Iterable[RowBlock], request: ColumnRequest, *, point: bool = False
+) -> Table:
     """Like :func:`typed`, for the rows below a header. Rows that are not records are left out or refused."""
     records = (_records(header, block, request) for block in blocks)
     return typed(header, _without_totals(records, request.settings.last_row), request, point=point)
@@ -104,7 +106,7 @@ def _blank(column: Any) -> Any:
     return pc.match_substring_regex(column, _BLANK).to_numpy(zero_copy_only=False)
 
 
-def _records(header: Sequence[str], block: Block, request: Request) -> Block:
+def _records(header: Sequence[str], block: RowBlock, request: ColumnRequest) -> RowBlock:
     blank = np.full(len(block.rows), request.settings.blank_rows == "skip")
     repeated = np.full(len(block.rows), len(header) > 1)
     for place, (name, column) in enumerate(zip(header, block.columns, strict=True), 1):
@@ -123,7 +125,7 @@ def _records(header: Sequence[str], block: Block, request: Request) -> Block:
     return block.only(~blank)
 
 
-def _without_totals(blocks: Iterable[Block], last_row: str) -> Iterator[Block]:
+def _without_totals(blocks: Iterable[RowBlock], last_row: str) -> Iterator[RowBlock]:
     last = None
     for block in blocks:
         if len(block.rows):

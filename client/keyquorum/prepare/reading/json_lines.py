@@ -13,7 +13,7 @@ from typing import BinaryIO
 from keyquorum.prepare.pipeline import MAX_COLUMNS
 from keyquorum.prepare.reading import grid
 from keyquorum.prepare.reading.delimited import utf8_pieces
-from keyquorum.prepare.reading.table import Request, Table, refusal
+from keyquorum.prepare.reading.table import ColumnRequest, Table, refusal
 from keyquorum.prepare.reading.values import ENCODING_ADVICE
 
 
@@ -29,7 +29,7 @@ def _lines(file: BinaryIO, encoding: str) -> Iterator[tuple[int, bytes]]:
             raise grid.too_long(number)
 
 
-def _records(file: BinaryIO, request: Request) -> Iterator[tuple[int, dict[str, object]]]:
+def _records(file: BinaryIO, request: ColumnRequest) -> Iterator[tuple[int, dict[str, object]]]:
     decode = json.JSONDecoder(object_pairs_hook=tuple, parse_float=Decimal).decode
     spelt = lru_cache(MAX_COLUMNS)(request.name)
     for number, line in _lines(file, request.settings.encoding):
@@ -53,7 +53,7 @@ def _records(file: BinaryIO, request: Request) -> Iterator[tuple[int, dict[str, 
 
 
 @contextmanager
-def open_json_lines(path: Path, request: Request) -> Iterator[Table]:
+def open_json_lines(path: Path, request: ColumnRequest) -> Iterator[Table]:
     with path.open("rb") as file:
         names: dict[str, None] = {}
         for _, record in _records(file, request):

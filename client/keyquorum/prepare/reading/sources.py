@@ -17,8 +17,8 @@ import pyarrow as pa
 from keyquorum.prepare.reading.columnar import open_arrow, open_parquet
 from keyquorum.prepare.reading.delimited import open_csv
 from keyquorum.prepare.reading.json_lines import open_json_lines
-from keyquorum.prepare.reading.table import Request, Table, batch_of, refusal
-from keyquorum.prepare.reading.unpacking import Allowance, parts
+from keyquorum.prepare.reading.table import ColumnRequest, Table, batch_of, refusal
+from keyquorum.prepare.reading.unpacking import UnpackingLimit, parts
 from keyquorum.prepare.reading.values import CellReader
 from keyquorum.prepare.reading.workbook import open_workbook
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
@@ -77,7 +77,7 @@ class _File:
         return found.st_size, found.st_ino, found.st_mtime_ns, found.st_ctime_ns
 
     @contextmanager
-    def open(self, request: Request) -> Iterator[Table]:
+    def open(self, request: ColumnRequest) -> Iterator[Table]:
         with _naming(self.path):
             if not self.first_stamp[0]:
                 raise refusal("the file is empty", "Export it again.")
@@ -141,7 +141,7 @@ class Input:
     The constructor reads only headers. It and all methods raise :class:`KeyquorumError`.
     """
 
-    def __init__(self, paths: Sequence[Path], request: Request) -> None:
+    def __init__(self, paths: Sequence[Path], request: ColumnRequest) -> None:
         self._request = request
         self._files: list[_File] = []
         for path in paths:
@@ -166,7 +166,7 @@ class Input:
 
     def batches(self, row_bytes: int = 0) -> Generator[Any, None, None]:
         """Reads the rows in batches, which are smaller if the caller needs many ``row_bytes`` for each row."""
-        allowance = Allowance(sum(file.first_stamp[0] for file in self._files))
+        allowance = UnpackingLimit(sum(file.first_stamp[0] for file in self._files))
         for file in self._files:
             file.rows = 0
             with file.open(self._request) as table:

@@ -25,7 +25,7 @@ def folded(name: str) -> str:
 
 
 @dataclass(frozen=True)
-class Request:
+class ColumnRequest:
     """The columns that a caller wants.
 
     A file must have exactly the ``declared`` columns, of which ``read`` are read. If ``read`` is ``None``, it may have

@@ -45,7 +45,7 @@ def _size(column: Any) -> int:
     return int(pc.sum(pc.take(_lengths(column.dictionary), column.indices)).as_py() or 0)
 
 
-class Allowance:
+class UnpackingLimit:
     """How many bytes a file may still unpack to: 1000 times its size, and 1 GiB in any case."""
 
     def __init__(self, file_size: int) -> None:

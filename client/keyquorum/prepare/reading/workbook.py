@@ -14,8 +14,8 @@ from typing import Any, BinaryIO, Final
 
 from keyquorum.prepare.extra import require
 from keyquorum.prepare.reading import grid
-from keyquorum.prepare.reading.table import Request, Table, folded, refusal
-from keyquorum.prepare.reading.unpacking import Allowance
+from keyquorum.prepare.reading.table import ColumnRequest, Table, folded, refusal
+from keyquorum.prepare.reading.unpacking import UnpackingLimit
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 
 _MAX_ROWS: Final = 1 << 20  # Excel's own limit
@@ -42,7 +42,7 @@ def _load(file: BinaryIO, size: int, *, results: bool) -> Any:
     import openpyxl
 
     with _library(), zipfile.ZipFile(file) as archive:
-        Allowance(size).use(sum(each.file_size for each in archive.infolist()))
+        UnpackingLimit(size).use(sum(each.file_size for each in archive.infolist()))
         # Sheets are streamed and pictures are not read. The rest stays in memory.
         shared = sum(
             each.file_size for each in archive.infolist() if not re.match("xl/(worksheets|media)/", each.filename)
@@ -71,7 +71,7 @@ def _rows(sheet: Any) -> _Rows:
         yield from some
 
 
-def _header(sheet: Any, request: Request) -> tuple[int, list[str]]:
+def _header(sheet: Any, request: ColumnRequest) -> tuple[int, list[str]]:
     rows = (
         (number, [grid.cell_text(cell.value, "string") for cell in cells])
         for number, cells in islice(_rows(sheet), grid.HEADER_ROWS)
@@ -79,7 +79,7 @@ def _header(sheet: Any, request: Request) -> tuple[int, list[str]]:
     return max(rows, key=lambda row: request.matches(row[1]), default=(0, []))
 
 
-def _sheet(book: Any, request: Request) -> Any:
+def _sheet(book: Any, request: ColumnRequest) -> Any:
     if named := request.settings.sheet:
         found = [each for each in book.worksheets if folded(each.title) == folded(named)]
     else:
@@ -112,7 +112,7 @@ class _Formulas:
         return bool(self._row[1][cell.column - 1].data_type == "f")
 
 
-def _text(cell: Any, kind: str | None, request: Request, formulas: _Formulas) -> str:
+def _text(cell: Any, kind: str | None, request: ColumnRequest, formulas: _Formulas) -> str:
     """The cell's text for a column of type ``kind``. A column that is not read has no type."""
     value = cell.value
     if kind is None:
@@ -135,7 +135,7 @@ def _text(cell: Any, kind: str | None, request: Request, formulas: _Formulas) ->
 
 
 @contextmanager
-def open_workbook(path: Path, request: Request) -> Iterator[Table]:
+def open_workbook(path: Path, request: ColumnRequest) -> Iterator[Table]:
     size = path.stat().st_size
     with path.open("rb") as file:
         sheet = _sheet(_load(file, size, results=True), request)
@@ -147,7 +147,7 @@ def open_workbook(path: Path, request: Request) -> Iterator[Table]:
         ]
 
         def rows() -> Iterator[tuple[int, list[str]]]:
-            allowance = Allowance(size)  # for dropped columns too: many cells can share one long text
+            allowance = UnpackingLimit(size)  # for dropped columns too: many cells can share one long text
             for number, cells in islice(_rows(sheet), start, None):
                 with _library():
                     for cell in cells[len(header) :]:

@@ -20,15 +20,15 @@ from keyquorum_coordinator.api.access import (
     require_owned,
     require_within_limits,
 )
-from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.advice import decisive_refusal, require_possible
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout
 from keyquorum_coordinator.jobs.admission import (
     AdmittedRequest,
-    Epochs,
+    EpochLookup,
     admit,
     admit_key_request,
-    check_opening,
+    check_key_commitment,
     facts_of,
 )
 from keyquorum_coordinator.jobs.dispatching.dispatch import Dispatcher
@@ -37,9 +37,9 @@ from keyquorum_coordinator.jobs.dispatching.queue import check_priority
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.ranks import Ranks
 from keyquorum_coordinator.jobs.releasing.denials import Denials
-from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, Releases, load_release
+from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, ReleaseRunner, load_release
 from keyquorum_coordinator.jobs.retention import Retention
-from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.jobs.stored import idempotency
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.held import decisions_for
@@ -52,21 +52,21 @@ from keyquorum_coordinator.jobs.stored.uncommitted import upload_awaited
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.epochs import is_retired
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
-from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.records import Records
-from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.index.records import RecordWriter
+from keyquorum_coordinator.storage.plain import SqlTransaction, within
 from keyquorum_core.datasets import deletion
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.job_name import SEALED_SIZE
 from keyquorum_core.job.manifest import CACHED, Manifest, peek_manifest
 from keyquorum_core.leaves.types import JobSubmitted
-from keyquorum_core.policy.engine import Decision
+from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_runtime.rpc.errors import from_status
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 POLL = 5.0  # seconds; another coordinator on the same database can't wake the callers that wait here
 _END_SECONDS = 2.0
@@ -74,8 +74,8 @@ _MOST_ENDS = 32  # calls that wait so; they count for the limit of all owners' c
 
 _Outcome = tuple[StoredJob, ReleaseRecord | None, bytes, list[tuple[ReleaseRecord, bytes]]]
 Admitted = TypeVar("Admitted")
-_Decide = Callable[[JobFacts], Decision]
-_Admission = Callable[[bytes, str, int, Epochs, _Decide], Admitted]
+_Decide = Callable[[JobFacts], CedarDecision]
+_Admission = Callable[[bytes, str, int, EpochLookup, _Decide], Admitted]
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,19 +100,19 @@ class JobRequests:
         *,
         jobs: JobStore,
         artifacts: ArtifactStore,
-        records: Records,
-        releases: Releases,
+        records: RecordWriter,
+        releases: ReleaseRunner,
         retention: Retention,
-        ceremonies: Ceremonies,
+        ceremonies: CeremonyManager,
         certified: CertifiedEpochs,
-        epochs: Epochs,
+        epochs: EpochLookup,
         fanout: Fanout,
         outbox: Outbox,
-        changes: Changes,
+        changes: ChangeRecorder,
         denials: Denials,
         quarantine: WorkerQuarantine,
         telemetry: TelemetryStore,
-        withdrawals: Withdrawals,
+        withdrawals: RevocationsInForce,
         policy: CoordinatorPolicy,
         roster_envelope: bytes,
         max_artifact_mib: int,
@@ -142,22 +142,24 @@ class JobRequests:
         self.clock = clock
         self._awaited_ends = 0
 
-    async def submit(self, peer: Peer, given: Submission) -> StoredJob:
+    async def submit(self, peer: AuthenticatedPeer, given: Submission) -> StoredJob:
         """Admit a job. Its ledger leaf is written before the owner gets the answer; a refusal is recorded there too."""
-        job, enter_leaf = await self._store_new(peer, given)
-        await enter_leaf()
+        job, add_entry = await self._store_new(peer, given)
+        await add_entry()
         return job
 
     async def submit_and_open(
-        self, peer: Peer, given: Submission, key_request: bytes = b""
+        self, peer: AuthenticatedPeer, given: Submission, key_request: bytes = b""
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """:meth:`submit`, then :meth:`open`. Their two leaves share one write of the ledger."""
-        job, enter_leaf = await self._store_new(peer, given)
-        async with aclosing(self._open(peer, require_owned(peer, job), key_request, enter_leaf)) as answers:
+        job, add_entry = await self._store_new(peer, given)
+        async with aclosing(self._open(peer, require_owned(peer, job), key_request, add_entry)) as answers:
             async for each in answers:
                 yield each
 
-    async def _store_new(self, peer: Peer, given: Submission) -> tuple[StoredJob, Callable[[], Awaitable[None]]]:
+    async def _store_new(
+        self, peer: AuthenticatedPeer, given: Submission
+    ) -> tuple[StoredJob, Callable[[], Awaitable[None]]]:
         """The admitted job, and the function that moves its leaf from the outbox to the ledger."""
         manifest, priority, sealed_name = given.manifest, given.priority, given.sealed_name
         check_priority(priority)
@@ -206,9 +208,9 @@ class JobRequests:
             await require_possible(self.fanout, quorum, envelope, headers)
 
     async def derive(
-        self, peer: Peer, request: bytes, header: bytes = b"", grant: bytes = b"", *, checked: bool = False
+        self, peer: AuthenticatedPeer, request: bytes, header: bytes = b"", grant: bytes = b"", *, checked: bool = False
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
-        """The key that a key request asks for, as :meth:`Releases.of_key`. The ledger first gets the policy
+        """The key that a key request asks for, as :meth:`ReleaseRunner.of_key`. The ledger first gets the policy
         decision. ``checked``: the caller can check the key, so it needs only a quorum's answers."""
 
         def admit_standing(*arguments: Any) -> AdmittedRequest:
@@ -228,7 +230,7 @@ class JobRequests:
                 self.denials.hear(admitted, shown.leaf, arrival)
                 yield shown, arrival
 
-    async def _admit(self, peer: Peer, envelope: bytes, how: _Admission[Admitted]) -> Admitted:
+    async def _admit(self, peer: AuthenticatedPeer, envelope: bytes, how: _Admission[Admitted]) -> Admitted:
         now = int(self.clock())
         decide = self.policy.check_submission
         if peer.delegation is not None:
@@ -254,11 +256,11 @@ class JobRequests:
                 next_step="Try again when more custodians can be reached",
             )
 
-    async def owned(self, peer: Peer, job_id: str) -> StoredJob:
+    async def owned(self, peer: AuthenticatedPeer, job_id: str) -> StoredJob:
         """The caller's job. Raises ``NOT_FOUND`` for a missing job and for another owner's."""
         return require_owned(peer, await self.jobs.get(job_id))
 
-    async def with_tag(self, peer: Peer, tag: bytes) -> list[StoredJob]:
+    async def with_tag(self, peer: AuthenticatedPeer, tag: bytes) -> list[StoredJob]:
         """The caller's job with this idempotency tag, or none. A committed one outlasts the database."""
         job = await self.jobs.database.read(lambda session: idempotency.holder_of(session, peer.name, tag))
         if job is None:
@@ -266,8 +268,8 @@ class JobRequests:
         await self.records.save_if_changed(things.JOB, require_owned(peer, job).job_id)
         return [job]
 
-    async def delete(self, peer: Peer, job_id: str, order: bytes) -> bool:
-        """As :meth:`Retention.delete`. Also raises the errors of :meth:`Withdrawals.check_deletion`."""
+    async def delete(self, peer: AuthenticatedPeer, job_id: str, order: bytes) -> bool:
+        """As :meth:`Retention.delete`. Also raises the errors of :meth:`RevocationsInForce.check_deletion`."""
         try:
             manifest = facts_of(await self.owned(peer, job_id)).manifest
         except StateError:  # the job may be deleted already
@@ -279,7 +281,7 @@ class JobRequests:
         await self.records.save(things.JOB, job_id)
         return is_deleted
 
-    async def cancel(self, peer: Peer, job_id: str, why: str) -> StoredJob:
+    async def cancel(self, peer: AuthenticatedPeer, job_id: str, why: str) -> StoredJob:
         """As :meth:`JobStore.cancel`."""
         await self.owned(peer, job_id)
         return await self.saved(await self.jobs.cancel(job_id, why))
@@ -302,15 +304,15 @@ class JobRequests:
         return out
 
     async def open(
-        self, peer: Peer, job_id: str, key_request: bytes = b""
+        self, peer: AuthenticatedPeer, job_id: str, key_request: bytes = b""
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
-        """The job's key for its owner, as :meth:`Releases.to_owner`."""
+        """The job's key for its owner, as :meth:`ReleaseRunner.to_owner`."""
         async with aclosing(self._open(peer, await self.owned(peer, job_id), key_request)) as answers:
             async for each in answers:
                 yield each
 
     async def _open(
-        self, peer: Peer, job: StoredJob, key_request: bytes, *before: Callable[[], Awaitable[None]]
+        self, peer: AuthenticatedPeer, job: StoredJob, key_request: bytes, *before: Callable[[], Awaitable[None]]
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         # A delegate could cause releases that the ledger shows under the name of its team or of a colleague.
         require_own_job(peer, job)
@@ -332,7 +334,7 @@ class JobRequests:
         if decisive is not None:
             await self.jobs.refuse(job.job_id, decisive)
 
-    async def commit(self, peer: Peer, job_id: str, opening: bytes, bundle: bytes = b"") -> StoredJob:
+    async def commit(self, peer: AuthenticatedPeer, job_id: str, opening: bytes, bundle: bytes = b"") -> StoredJob:
         """Make the job ready. ``bundle`` is a small one that was not uploaded."""
         job = await self.owned(peer, job_id)
         # A job without an opening has an empty one. A delegate could make a colleague's job ready with no signature.
@@ -341,7 +343,7 @@ class JobRequests:
         small = {"bundle": bundle} if bundle else {}
         check = self.access.write_right(peer, job, "bundle").check if bundle else None
         state = states_of(job_id, small).get("bundle") or await self.artifacts.state(job_id, "bundle")
-        await asyncio.to_thread(check_opening, job, opening, state)
+        await asyncio.to_thread(check_key_commitment, job, opening, state)
         if source := facts_of(job).manifest.options.folder_of:
             await self.artifacts.share(job_id, peer.name, source)
         for kind, source in facts_of(job).manifest.options.apart.items():
@@ -361,7 +363,7 @@ class JobRequests:
 
         return await self.saved(await store_with(self.artifacts, job_id, small, change))
 
-    async def watch(self, peer: Peer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
+    async def watch(self, peer: AuthenticatedPeer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
         """Events after number ``after`` until the job has ended. Raises ``UNAVAILABLE`` when the coordinator stops."""
         while True:
             changed = self.jobs.changes(job_id)
@@ -376,7 +378,7 @@ class JobRequests:
                 return
             await self.wait(changed, POLL)
 
-    async def wait_for_end(self, peer: Peer, job_id: str) -> None:
+    async def wait_for_end(self, peer: AuthenticatedPeer, job_id: str) -> None:
         """Wait a moment for the end of the caller's job. For a short job, this costs less than to watch it."""
         if self._awaited_ends >= _MOST_ENDS:
             return
@@ -389,14 +391,14 @@ class JobRequests:
             self._awaited_ends -= 1
 
     async def outcome(
-        self, peer: Peer, job_id: str, small: Collection[str] = ()
+        self, peer: AuthenticatedPeer, job_id: str, small: Collection[str] = ()
     ) -> tuple[_Outcome, list[bytes], dict[str, bytes]]:
         """The ended job, the release to its worker, the ledger's proof of it, and the same for its other ranks. Also
         the reviewers' decisions, and those artifacts of the kinds in ``small`` that are small.
 
         The proof is empty until a quorum of witnesses has cosigned a checkpoint that contains the release."""
 
-        def read(database: Statements) -> tuple[StoredJob, ReleaseRecord | None, list[bytes], Places]:
+        def read(database: SqlTransaction) -> tuple[StoredJob, ReleaseRecord | None, list[bytes], Places]:
             job = require_owned(peer, load_job(database, job_id))
             places = places_of(database, job_id, set(small) & set(OUTPUT))
             return job, load_release(database, job_id), decisions_for(database, job_id, peer.name), places
@@ -418,7 +420,7 @@ class JobRequests:
         )
         return proven, decisions, artifacts
 
-    async def release_of(self, peer: Peer, job_id: str) -> _Outcome:
+    async def release_of(self, peer: AuthenticatedPeer, job_id: str) -> _Outcome:
         """The first part of :meth:`outcome`, also while the job runs."""
         return await self._proven(await self.owned(peer, job_id), await self.releases.recorded(job_id))
 
@@ -427,14 +429,14 @@ class JobRequests:
         proven = record is not None and all(proof for _, proof in others)  # callers ask again while this one is empty
         return job, record, await self.releases.proof(record) if record is not None and proven else b"", others
 
-    async def telemetry_of(self, peer: Peer, job_id: str) -> AsyncGenerator[StoredBatch]:
+    async def telemetry_of(self, peer: AuthenticatedPeer, job_id: str) -> AsyncGenerator[StoredBatch]:
         """The telemetry of the owner's job that has arrived so far."""
         await self.owned(peer, job_id)
         async with aclosing(self.telemetry.batches(job_id)) as batches:
             async for batch in batches:
                 yield batch
 
-    async def read_log(self, peer: Peer, job_id: str, after: int) -> tuple[list[LogPiece], bool]:
+    async def read_log(self, peer: AuthenticatedPeer, job_id: str, after: int) -> tuple[list[LogPiece], bool]:
         """The next pieces of the live log, and whether it has ended. If there are none yet, this waits a moment."""
         changed = self.jobs.changes(job_id)
         over = (await self.owned(peer, job_id)).state in FINAL

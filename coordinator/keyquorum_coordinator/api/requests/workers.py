@@ -20,8 +20,8 @@ from keyquorum_coordinator.jobs.admission import (
     facts_of,
 )
 from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS
-from keyquorum_coordinator.jobs.dispatching.matching import Machine, Needs, Room, why_not
-from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts
+from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, WorkerCapacity, WorkerMachine, why_not
+from keyquorum_coordinator.jobs.dispatching.quarantine import EvidenceRefusals
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, load_release
 from keyquorum_coordinator.jobs.stored.held import note_held
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of
@@ -38,7 +38,7 @@ from keyquorum_core.job.statements import ResultStatement
 from keyquorum_core.release.answers import next_step
 from keyquorum_core.times import moment
 from keyquorum_runtime.rpc.errors import from_status
-from keyquorum_runtime.rpc.guard import Peer
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
 _MAX_CLAIM_WAIT = 300
 _RELEASES_AT_ONCE = 48
@@ -78,7 +78,12 @@ class WorkerRequests:
         self._deliveries = asyncio.Semaphore(_DELIVERIES_AT_ONCE)
 
     async def claim(
-        self, peer: Peer, job_id: str, wait_seconds: int, machine: Machine | None = None, room: Room | None = None
+        self,
+        peer: AuthenticatedPeer,
+        job_id: str,
+        wait_seconds: int,
+        machine: WorkerMachine | None = None,
+        room: WorkerCapacity | None = None,
     ) -> StoredJob:
         """Wait for a job for this worker. Raises ``NOT_FOUND`` if none is ready in time."""
         wait = min(wait_seconds, _MAX_CLAIM_WAIT)
@@ -94,16 +99,18 @@ class WorkerRequests:
             )
         return job
 
-    async def _claim_named(self, worker: str, job_id: str, machine: Machine | None, seconds: int) -> StoredJob | None:
-        needs = Needs.of(facts_of(await self._jobs.get(job_id)).manifest)
-        lack = why_not(needs, machine or Machine())
+    async def _claim_named(
+        self, worker: str, job_id: str, machine: WorkerMachine | None, seconds: int
+    ) -> StoredJob | None:
+        needs = JobRequirements.of(facts_of(await self._jobs.get(job_id)).manifest)
+        lack = why_not(needs, machine or WorkerMachine())
         if lack is not None:
             raise RefusedError(Reason.UNSUPPORTED, f"worker {worker} cannot run job {job_id}: {lack.text}")
         if self._requests.clock() < needs.start:
             raise RefusedError(Reason.NOT_YET_VALID, f"job {job_id} waits for its start at {moment(needs.start)}")
         until = time.monotonic() + seconds
         if needs.nodes > 1:
-            return await self._claim_rank(worker, job_id, machine or Machine(), needs.nodes, until)
+            return await self._claim_rank(worker, job_id, machine or WorkerMachine(), needs.nodes, until)
         while True:
             changed = self._jobs.changes(job_id)
             job = await self._jobs.claim(worker, job_id)
@@ -114,7 +121,9 @@ class WorkerRequests:
                 return job
             await self._requests.wait(changed, min(left, POLL))
 
-    async def _claim_rank(self, worker: str, job_id: str, machine: Machine, nodes: int, until: float) -> StoredJob:
+    async def _claim_rank(
+        self, worker: str, job_id: str, machine: WorkerMachine, nodes: int, until: float
+    ) -> StoredJob:
         gathering, instance = self._dispatcher.gathering, machine.instance or "-"
         try:
             while (job := await gathering.offer_named(worker, instance, job_id, nodes)) is None:
@@ -150,7 +159,7 @@ class WorkerRequests:
         its version is unknown."""
         return self._requests.roster_envelope if 0 < version < self._fanout.roster.version else b""
 
-    async def challenge(self, peer: Peer, job_id: str) -> list[bytes]:
+    async def challenge(self, peer: AuthenticatedPeer, job_id: str) -> list[bytes]:
         """The custodians' current window statements. Raises ``NO_QUORUM`` if the custodians that gave one do not form a
         quorum.
 
@@ -179,7 +188,7 @@ class WorkerRequests:
         return statements
 
     async def release(
-        self, peer: Peer, job_id: str, evidence: bytes, presentation: bytes, *, checked: bool = False
+        self, peer: AuthenticatedPeer, job_id: str, evidence: bytes, presentation: bytes, *, checked: bool = False
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The job's key for the worker that holds it, as :meth:`Releases.to_worker`. ``checked`` is as for
         :meth:`JobRequests.derive`."""
@@ -193,7 +202,7 @@ class WorkerRequests:
                 yield each
 
     async def _release(
-        self, peer: Peer, job_id: str, evidence: bytes, presentation: bytes, *, checked: bool
+        self, peer: AuthenticatedPeer, job_id: str, evidence: bytes, presentation: bytes, *, checked: bool
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         job = await self._jobs.held(job_id, peer.name)
         if job.cancelling:  # the lease is not renewed, also if the worker ignores the cancellation
@@ -203,7 +212,7 @@ class WorkerRequests:
         if facts_of(job).manifest.options.nodes > 1:
             job, ranks = await self._ranks.asking(job_id, peer.name, evidence)
         await self._withdrawals.check_worker(job, evidence)
-        verdicts = Verdicts(job, evidence)
+        verdicts = EvidenceRefusals(job, evidence)
         heard = self._dispatcher.workers.hear(peer.name).jobs.setdefault(job_id, {})
         heard.clear()
 
@@ -224,7 +233,7 @@ class WorkerRequests:
 
     async def complete(
         self,
-        peer: Peer,
+        peer: AuthenticatedPeer,
         job_id: str,
         statement: bytes,
         error: KeyquorumError | None,
@@ -304,7 +313,7 @@ class WorkerRequests:
 
     async def report(
         self,
-        peer: Peer,
+        peer: AuthenticatedPeer,
         job_id: str,
         state: str,
         detail: str,
@@ -335,7 +344,7 @@ class WorkerRequests:
         workers.hear(peer.name).draining |= draining
         return held, cancelling
 
-    async def append_log(self, peer: Peer, job_id: str, piece: LogPiece) -> None:
+    async def append_log(self, peer: AuthenticatedPeer, job_id: str, piece: LogPiece) -> None:
         def work(session: Session) -> None:
             self._jobs.check_output_write(session, job_id, peer.name)
             append_piece(session, job_id, piece)

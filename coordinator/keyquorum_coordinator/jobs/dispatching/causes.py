@@ -14,7 +14,7 @@ from types import MappingProxyType
 from typing import Final
 
 from keyquorum_core.causes import by_custodian
-from keyquorum_core.ceremony.states import State
+from keyquorum_core.ceremony.states import CeremonyState
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.ranks import AGREEMENT_CHECK
 from keyquorum_core.quorum import Quorum
@@ -61,7 +61,7 @@ _RECIPIENT: Final = MappingProxyType(
 )
 _PASSING: Final = frozenset({Reason.SEALED, Reason.RESTORED, Reason.QUOTA, Reason.STATE})
 _LACKING: Final = frozenset({Reason.UNKNOWN_OWNER, Reason.UNKNOWN_KEY, Reason.EPOCH})
-_UNFINISHED: Final = frozenset(State) - {State.ERASED, State.DESTROYED}
+_UNFINISHED: Final = frozenset(CeremonyState) - {CeremonyState.ERASED, CeremonyState.DESTROYED}
 _REPORTED: Final = MappingProxyType(
     {
         Reason.UNSUPPORTED: Cause.MISMATCH,

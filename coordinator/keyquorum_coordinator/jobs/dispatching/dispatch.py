@@ -24,9 +24,16 @@ from typing import Any
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of, naming_clock
 from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS, Gathering
-from keyquorum_coordinator.jobs.dispatching.matching import Lack, Machine, Needs, Room, Wait, why_not
+from keyquorum_coordinator.jobs.dispatching.matching import (
+    JobRequirements,
+    Lack,
+    Wait,
+    WorkerCapacity,
+    WorkerMachine,
+    why_not,
+)
 from keyquorum_coordinator.jobs.dispatching.queue import Queue, Queued
-from keyquorum_coordinator.jobs.dispatching.workers import Pause, WorkerRecord, Workers
+from keyquorum_coordinator.jobs.dispatching.workers import Pause, WorkerRecord, WorkerRegistry
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import Also, JobStore
@@ -52,7 +59,7 @@ class Dispatcher:
     def __init__(
         self, jobs: JobStore, quorum: Quorum, stopping: asyncio.Event, *, clock: Callable[[], float] = time.time
     ) -> None:
-        self.workers = Workers(clock)
+        self.workers = WorkerRegistry(clock)
         self.gathering = Gathering(jobs, clock)
         self._jobs = jobs
         self._queue = Queue(jobs.database)
@@ -70,7 +77,7 @@ class Dispatcher:
         jobs.on_ready(self._woken.set)
 
     async def claim(
-        self, worker: str, machine: Machine | None, seconds: float, room: Room | None = None
+        self, worker: str, machine: WorkerMachine | None, seconds: float, room: WorkerCapacity | None = None
     ) -> StoredJob | None:
         """A job for this worker: the one that it holds, or the next one that it can run. None if there is none in
         time.
@@ -106,7 +113,7 @@ class Dispatcher:
     async def commit(self, job: StoredJob, opening: bytes, also: Also, bundle: bytes) -> StoredJob:
         """As :meth:`JobStore.commit`. If no other job is before it, a waiting worker gets the job at once, with its
         small ``bundle``. Do not cancel this."""
-        queued = Queued(-job.priority, 0, job.job_id, job.owner, Needs.of(facts_of(job).manifest))
+        queued = Queued(-job.priority, 0, job.job_id, job.owner, JobRequirements.of(facts_of(job).manifest))
         if not self._matching.locked():
             async with self._matching:
                 if (worker := self._spare_for(queued)) is not None:
@@ -346,7 +353,7 @@ class Dispatcher:
         """For each of these jobs that is ready: the reason why it waits."""
         ready = [job for job in jobs if job.state is JobState.READY]
         outlook = _WaitReasons(self.workers.live() if ready else (), self._held_up, self._clock())
-        return {job.job_id: outlook.of(job.job_id, Needs.of(facts_of(job).manifest)).text for job in ready}
+        return {job.job_id: outlook.of(job.job_id, JobRequirements.of(facts_of(job).manifest)).text for job in ready}
 
     async def backlog(self) -> dict[Wait, list[float]]:
         """For how many seconds each ready job has waited, by what it waits for. A later start is no delay."""
@@ -383,9 +390,9 @@ class _WaitReasons:
         self._held_up = held_up
         self._now = now
         self._refused = {job for record in self._workers for job in record.unsuited}
-        self._known: dict[tuple[str, Needs], Lack] = {}
+        self._known: dict[tuple[str, JobRequirements], Lack] = {}
 
-    def of(self, job_id: str, needs: Needs) -> Lack:
+    def of(self, job_id: str, needs: JobRequirements) -> Lack:
         """The reason why this ready job waits."""
         if self._now < needs.start:
             return Lack(Wait.START_TIME, f"its start at {moment(needs.start)}")
@@ -397,7 +404,7 @@ class _WaitReasons:
             self._known[case] = self._explain(*case)
         return self._known[case]
 
-    def _explain(self, job_id: str, needs: Needs) -> Lack:
+    def _explain(self, job_id: str, needs: JobRequirements) -> Lack:
         if not self._workers:
             return Lack(Wait.ANY_WORKER, "a worker: none is connected to this coordinator")
         lacks = [record.why_not(job_id, needs, self._now) for record in self._workers]

@@ -19,14 +19,14 @@ from keyquorum_coordinator.jobs.stored import moves, seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import FINAL, JobState, illegal
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.storage.rank_tables import OfferRow, SeatRow
+from keyquorum_coordinator.storage.rank_tables import OfferRow, RankRow
 
 LOOK_SECONDS: Final = 0.5
 """How often a coordinator whose workers have made offers looks whether another one has started a job with them."""
 _OFFER_SECONDS: Final = 4
 _MOST_JOBS: Final = 256
 _LEFT: Final = seats.at_work().where(
-    SeatRow.worker == bindparam("worker"), SeatRow.instance == "", SeatRow.job_id.not_in(bindparam("running"))
+    RankRow.worker == bindparam("worker"), RankRow.instance == "", RankRow.job_id.not_in(bindparam("running"))
 )
 _ANY_LEFT: Final = _LEFT.limit(1)
 
@@ -77,7 +77,7 @@ class Gathering:
         """Offer a worker that was started for this job. Returns its rank, or None while the job waits or runs without
         it. Raises :class:`StateError` if the job has ended, and :class:`RefusedError` (``QUARANTINED``)."""
         now = int(self._clock())
-        own = seats.at_work().where(SeatRow.job_id == job_id, SeatRow.worker == worker, SeatRow.instance == instance)
+        own = seats.at_work().where(RankRow.job_id == job_id, RankRow.worker == worker, RankRow.instance == instance)
 
         def work(session: Session) -> tuple[StoredJob | None, list[StoredJob]]:
             moves.check_quarantine(session, worker)
@@ -125,7 +125,7 @@ def _within_limit(jobs: Sequence[Queued]) -> list[str]:
 
 def _offer(session: Session, worker: str, instance: str, jobs: str, now: int) -> None:
     """Store an offer, unless another coordinator has just given this worker a rank."""
-    seated = seats.at_work().where(SeatRow.worker == worker, SeatRow.instance == instance, ~SeatRow.begun)
+    seated = seats.at_work().where(RankRow.worker == worker, RankRow.instance == instance, ~RankRow.begun)
     if session.scalars(seated.limit(1)).first() is None and moves.quarantine_of(session, worker) is None:
         session.merge(OfferRow(worker=worker, instance=instance, jobs=jobs, until=now + _OFFER_SECONDS))
 
@@ -143,7 +143,7 @@ def _start(session: Session, nodes: Mapping[str, int], now: int) -> list[StoredJ
             continue
         seats.clear(session, job_id)  # a coordinator of an earlier release leaves them
         for rank, each in enumerate(chosen):
-            seat = SeatRow(job_id=job_id, rank=rank, seat=secrets.token_hex(16), heartbeat_at=now)
+            seat = RankRow(job_id=job_id, rank=rank, seat=secrets.token_hex(16), heartbeat_at=now)
             seat.worker, seat.instance = each.worker, each.instance
             session.add(seat)
             session.delete(each)
@@ -154,11 +154,11 @@ def _start(session: Session, nodes: Mapping[str, int], now: int) -> list[StoredJ
 
 
 def _waiting_for(session: Session, workers: Collection[str]) -> dict[str, StoredJob]:
-    waiting = seats.at_work().where(SeatRow.worker.in_(workers), SeatRow.instance == "", ~SeatRow.begun)
+    waiting = seats.at_work().where(RankRow.worker.in_(workers), RankRow.instance == "", ~RankRow.begun)
     return {seat.worker: seats.as_seated(session, seat) for seat in session.scalars(waiting)}
 
 
-def _abandon(session: Session, own: Sequence[SeatRow], now: int) -> list[StoredJob]:
+def _abandon(session: Session, own: Sequence[RankRow], now: int) -> list[StoredJob]:
     """End the attempts that a worker had begun before it asked for a job again."""
     changed = []
     for job_id, what in {each.job_id: f"rank {each.rank} on {each.worker}" for each in own if each.begun}.items():

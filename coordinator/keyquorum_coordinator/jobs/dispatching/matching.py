@@ -39,7 +39,7 @@ class Lack:
 
 
 @dataclass(frozen=True, slots=True)
-class Needs:
+class JobRequirements:
     """The part of a manifest that decides where and when the job runs. ``inputs`` are digests of what workers cache."""
 
     gpus: int
@@ -54,9 +54,9 @@ class Needs:
     """Unix seconds, if the owner has asked for a later start."""
 
     @staticmethod
-    def of(manifest: Manifest) -> Needs:
+    def of(manifest: Manifest) -> JobRequirements:
         resources, options = manifest.resources, manifest.options
-        return Needs(
+        return JobRequirements(
             gpus=resources.gpus,
             cpus=resources.cpus,
             memory_mib=resources.memory_mib,
@@ -70,7 +70,7 @@ class Needs:
 
 
 @dataclass(frozen=True, slots=True)
-class Machine:
+class WorkerMachine:
     """What the coordinator knows about a worker's machine. None means unknown.
 
     Two machines are equal if they can run the same jobs."""
@@ -90,7 +90,7 @@ class Machine:
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class WorkerCapacity:
     """The jobs that a worker runs, and the resources that they leave free."""
 
     running: tuple[str, ...]
@@ -98,11 +98,11 @@ class Room:
     cpus: int
     memory_mib: int
 
-    def fits(self, needs: Needs) -> bool:
+    def fits(self, needs: JobRequirements) -> bool:
         return needs.gpus <= self.gpus and needs.cpus <= self.cpus and needs.memory_mib <= self.memory_mib
 
 
-def why_not(needs: Needs, machine: Machine) -> Lack | None:
+def why_not(needs: JobRequirements, machine: WorkerMachine) -> Lack | None:
     """Why a worker on this machine cannot run the job. None if no reason is known."""
     lacks = {}
     if machine.region is not None and machine.region not in needs.regions:
@@ -125,7 +125,7 @@ def why_not(needs: Needs, machine: Machine) -> Lack | None:
     return Lack(next(iter(lacks)), "it " + ". It ".join(lacks.values())) if lacks else None
 
 
-def _failed_checks(machine: Machine, names: list[str]) -> str:
+def _failed_checks(machine: WorkerMachine, names: list[str]) -> str:
     """The worker's own explanation, with the setting that its admin can change."""
     results = [machine.provides.get(f"check {name}", "") for name in names]
     causes = [each.removeprefix("FAILED: ").rstrip(".") for each in results if each.startswith("FAILED: ")]

@@ -26,7 +26,7 @@ from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, QuarantineRow
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
-from keyquorum_core.leaves.types import NOTHING, Alarm
+from keyquorum_core.leaves.types import NOTHING, AlarmEntry
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.revocations import Revocation
 from keyquorum_runtime.rpc.errors import from_status
@@ -38,7 +38,7 @@ _log = logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Quarantined:
+class QuarantinedWorker:
     """A quarantine entry. Times are unix seconds; ``lifted_at`` is 0 while the entry is in force.
 
     ``custodians`` is empty if an operator made the entry, or if it follows from a revocation. ``revoked`` then names
@@ -57,7 +57,7 @@ class Quarantined:
     revoked: str
 
 
-class Verdicts:
+class EvidenceRefusals:
     """The custodians' refusals because of one worker's evidence."""
 
     def __init__(self, job: StoredJob, evidence: bytes) -> None:
@@ -94,7 +94,7 @@ class WorkerQuarantine:
         self._on_leaf = on_leaf
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def judge(self, verdicts: Verdicts) -> None:
+    def judge(self, verdicts: EvidenceRefusals) -> None:
         """Quarantine the worker in the background if enough custodians say so. Call this after the last answer."""
         rest = [each for each in self._quorum.ids if each not in verdicts.against]
         if verdicts.against and not self._quorum.is_qualified(rest):
@@ -133,7 +133,7 @@ class WorkerQuarantine:
         self._on_leaf()
         self._jobs.heard(taken)
 
-    async def _believe(self, verdicts: Verdicts) -> None:
+    async def _believe(self, verdicts: EvidenceRefusals) -> None:
         first = verdicts.against[min(verdicts.against)]
         try:
             await self.put(
@@ -178,7 +178,7 @@ def _put(
         next_step="Another worker may take the job. Operators must check this worker",
         details={"worker": worker, "refused_with": str(reason)},
     )
-    alarm = Alarm(alarm=ALARM, seat="coordinator", evidence_sha256=evidence_sha256, time=now)
+    alarm = AlarmEntry(alarm=ALARM, seat="coordinator", evidence_sha256=evidence_sha256, time=now)
     enter(session, alarm, ALARM, str(row.number))
     return take_all(session, worker, why, now)
 
@@ -220,10 +220,10 @@ def let_out(session: Session, revoked: Set[str], version: int, now: int) -> None
             row.lifted_at, row.why = now, f"lifted in version {version} of the revocations"
 
 
-def entries(session: Session) -> list[Quarantined]:
+def entries(session: Session) -> list[QuarantinedWorker]:
     """All entries, also lifted ones, oldest first."""
     return [
-        Quarantined(
+        QuarantinedWorker(
             row.number,
             row.worker,
             row.reason,

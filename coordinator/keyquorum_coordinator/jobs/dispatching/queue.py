@@ -18,7 +18,7 @@ from typing import Final
 from sqlalchemy import Select, bindparam, func, select, tuple_
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.dispatching.matching import Needs
+from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.storage.database import Database, JobRow
 from keyquorum_core.errors import MalformedError, Reason
@@ -60,7 +60,7 @@ class Queued:
     ready_at: int
     job_id: str
     owner: str
-    needs: Needs
+    needs: JobRequirements
 
 
 _Page = tuple[list[Queued], _Position | None]
@@ -72,7 +72,7 @@ class Queue:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._needs: dict[str, Needs | None] = {}
+        self._needs: dict[str, JobRequirements | None] = {}
         self._used: Counter[str] = Counter()
         self._last_turn: dict[str, int] = {}
         self._turns = itertools.count(1)
@@ -157,20 +157,20 @@ def _ready_owners() -> Select[str | None]:
     return select(found.c.owner)
 
 
-def _read_needs(session: Session, job_id: str) -> Needs | None:
+def _read_needs(session: Session, job_id: str) -> JobRequirements | None:
     """None for a job that a coordinator of a later release admitted. It must not block the others."""
     envelope = session.scalar(_MANIFEST, {"job": job_id}) or b""
     try:
-        return _shared(Needs.of(peek_manifest(envelope)))
+        return _shared(JobRequirements.of(peek_manifest(envelope)))
     except MalformedError:
         return None
 
 
 @lru_cache(maxsize=1024)
-def _shared(needs: Needs) -> Needs:
+def _shared(needs: JobRequirements) -> JobRequirements:
     """One object for equal needs, to save memory."""
     return needs
 
 
-def _weight(needs: Needs) -> int:
+def _weight(needs: JobRequirements) -> int:
     return max(1, needs.gpus) * needs.nodes

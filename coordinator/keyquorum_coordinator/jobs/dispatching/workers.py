@@ -12,7 +12,14 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
-from keyquorum_coordinator.jobs.dispatching.matching import Lack, Machine, Needs, Room, Wait, why_not
+from keyquorum_coordinator.jobs.dispatching.matching import (
+    JobRequirements,
+    Lack,
+    Wait,
+    WorkerCapacity,
+    WorkerMachine,
+    why_not,
+)
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.quorum import Quorum
 
@@ -51,13 +58,13 @@ class WorkerRecord:
     """One worker. Times are unix seconds."""
 
     name: str
-    machine: Machine = field(default_factory=Machine)
+    machine: WorkerMachine = field(default_factory=WorkerMachine)
     seen_at: float = 0.0
     jobs: dict[str, dict[str, KeyquorumError | None]] = field(default_factory=dict)
     """The jobs that it works on, each with the custodians' last answers: an error, or None for a share."""
     asking: bool = False
     """Whether it has asked for a job and has not got one since."""
-    room: Room | None = None
+    room: WorkerCapacity | None = None
     named: bool = False
     """Whether it was started for one job, and takes none from the queue."""
     refused_region: Pause | None = None
@@ -92,7 +99,7 @@ class WorkerRecord:
             return {}
         return {name: error for name, error in answers.items() if error is not None}
 
-    def why_not(self, job_id: str, needs: Needs, now: float) -> Lack | None:
+    def why_not(self, job_id: str, needs: JobRequirements, now: float) -> Lack | None:
         """Why it does not get this job, even when it is free. None if it can."""
         if self.draining or self.named:
             return Lack(Wait.ANY_WORKER, "it is stopping" if self.draining else "it takes no jobs from the queue")
@@ -104,7 +111,7 @@ class WorkerRecord:
         return Lack(lack.kind, f"{lack.text} ({unsuited})") if lack else Lack(Wait.ACCEPTED_WORKER, str(unsuited))
 
 
-class Workers:
+class WorkerRegistry:
     """The records of all workers, by name. ``clock`` returns unix seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -121,7 +128,7 @@ class Workers:
             del self._records[oldest.name]
         return record
 
-    def arrive(self, name: str, machine: Machine | None, room: Room | None = None) -> None:
+    def arrive(self, name: str, machine: WorkerMachine | None, room: WorkerCapacity | None = None) -> None:
         """Note that the worker waits for a job. ``machine`` is what it says about itself, if it does."""
         record = self.hear(name)
         record.jobs = {job: record.jobs.get(job, {}) for job in (room.running if room else ())}
@@ -130,7 +137,7 @@ class Workers:
             record.fault = record.fault and replace(record.fault, until=0)
             record.refused_region = None
             record.unsuited.clear()
-        record.machine = machine or Machine()
+        record.machine = machine or WorkerMachine()
         if record.refused_region is not None and self._clock() < record.refused_region.until:
             record.machine = replace(record.machine, region=record.refused_region.error.actual)
 
@@ -140,12 +147,12 @@ class Workers:
         record.jobs[job_id] = {}
         record.asking = record.draining = False
 
-    def begin_named(self, name: str, job_id: str, machine: Machine | None) -> None:
+    def begin_named(self, name: str, job_id: str, machine: WorkerMachine | None) -> None:
         """Note that the worker got the job that it was started for."""
         record = self.hear(name)
         record.jobs[job_id] = {}
         if not record.asking:
-            record.named, record.machine = True, machine or Machine()
+            record.named, record.machine = True, machine or WorkerMachine()
 
     def end(self, name: str, job_id: str) -> None:
         """Note that the worker no longer has this job."""

@@ -16,7 +16,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import Outbox
 from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.leaves.types import JobDenied, custodian_seat
+from keyquorum_core.leaves.types import JobDenied, custodian_decision_point
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.system.logs import logger
@@ -47,7 +47,7 @@ class Denials:
         error = from_status(arrival.answer.refusal)
         if isinstance(error, UnavailableError):
             return
-        seat = custodian_seat(arrival.custodian)
+        seat = custodian_decision_point(arrival.custodian)
         if isinstance(job, AdmittedRequest):
             document: Manifest | KeyRequest = job.request
             digest = job.payload_sha256

@@ -29,14 +29,14 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
-from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.ledger.log import LogPosition
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.grouped import GroupedWrites
-from keyquorum_coordinator.storage.plain import Statements, marks, within
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.plain import SqlTransaction, marks, within
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
@@ -45,14 +45,14 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.telemetry import worker_digest
-from keyquorum_core.leaves.types import Continuation, JobSubmitted, parse_leaf
+from keyquorum_core.leaves.types import JobSubmitted, SuccessorLedgerEntry, parse_ledger_entry
 from keyquorum_core.ledger.tlog_proof import TlogProof, encode_proof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release import protocol
 from keyquorum_core.release.key_request import delegate_sha256, open_job_request
 from keyquorum_core.release.presentation import MAX_PRESENTATION
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Outcome, Receipt
 from keyquorum_runtime.system.logs import logger
@@ -103,7 +103,7 @@ class ReleaseRecord:
     receipts: tuple[ReceiptRecord, ...]
 
 
-class Releases:
+class ReleaseRunner:
     """Runs releases and records them.
 
     ``on_release`` is called after each release with the kind of its recipient."""
@@ -149,7 +149,7 @@ class Releases:
         if facts.manifest.options.version > 1:
             one_time_key = open_job_request(key_request, facts.manifest, job.job_id, int(self._clock()))
             recipient = hashlib.sha256(one_time_key).hexdigest()
-        leaf = self._leaf(job, facts.manifest_sha256, "owner", recipient, Leaf.NO_EVIDENCE)
+        leaf = self._leaf(job, facts.manifest_sha256, "owner", recipient, ReleaseEntry.NO_EVIDENCE)
         entry, shown = await self._enter_after(before, leaf)
         quorum = await self.rule(job.key_id, job.epoch)
         request = pb.ReleaseRequest(manifest=job.manifest, leaf=leaf, presentation=key_request)
@@ -187,7 +187,7 @@ class Releases:
         data = [pb.DataInput(header=DataSetHeader.open(header).encoded, grant=grant)] if header else []
         recipient = hashlib.sha256(admitted.request.owner_hpke).hexdigest()
         granted = (admitted.request.name,) if header and grant else ()
-        leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, Leaf.NO_EVIDENCE, data=granted)
+        leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, ReleaseEntry.NO_EVIDENCE, data=granted)
         entry, shown = await self._enter_after(before, leaf)
         quorum = await self.rule(admitted.request.key_id, admitted.request.epoch)
         request = pb.ReleaseRequest(manifest=admitted.envelope, leaf=leaf, data=data)
@@ -315,7 +315,9 @@ class Releases:
             return found[0]
         (first,) = await self._sequencer.leaves(0, 1)
         # Custodians keep only the newest leaves. The store must not get any other type of leaf into the ledger.
-        if Continuation.recognise(first) is None or not isinstance(parse_leaf(record.leaf), Leaf):
+        if SuccessorLedgerEntry.recognise(first) is None or not isinstance(
+            parse_ledger_entry(record.leaf), ReleaseEntry
+        ):
             return index
         return (await self._sequencer.append(record.leaf, name)).index
 
@@ -328,13 +330,13 @@ class Releases:
 
     async def _enter_after(
         self, before: Sequence[Callable[[], Awaitable[None]]], leaf: bytes
-    ) -> tuple[Entry, ProvenLeaf]:
+    ) -> tuple[LogPosition, ProvenLeaf]:
         earlier = [asyncio.ensure_future(append()) for append in before]
         entering = asyncio.ensure_future(self._enter(leaf))
         await asyncio.gather(*earlier, entering)
         return entering.result()
 
-    async def _enter(self, leaf: bytes) -> tuple[Entry, ProvenLeaf]:
+    async def _enter(self, leaf: bytes) -> tuple[LogPosition, ProvenLeaf]:
         self._fanout.require_room()
         with self._fanout.precedence.release():
             entry = await self._sequencer.append(leaf, b"release:" + hashlib.sha256(leaf).digest())
@@ -353,7 +355,7 @@ class Releases:
         ranks: tuple[str, ...] = (),
     ) -> bytes:
         named = job.request if isinstance(job, AdmittedRequest) else facts_of(job).manifest
-        return Leaf(
+        return ReleaseEntry(
             job_id=job.job_id,
             manifest_sha256=manifest_sha256,
             recipient_sha256=recipient_sha256,
@@ -469,7 +471,10 @@ class Releases:
         if facts_of(job).manifest.options.has_channel:
             receipts = tuple(record.receipts.values())
             release = ReleaseRecord(job.worker, record.leaf, record.leaf_index, record.evidence, receipts)
-            self.for_channels[job.job_id, job.worker, Leaf.parse(record.leaf).recipient_sha256] = job.manifest, release
+            self.for_channels[job.job_id, job.worker, ReleaseEntry.parse(record.leaf).recipient_sha256] = (
+                job.manifest,
+                release,
+            )
 
 
 class _Record:
@@ -504,8 +509,8 @@ class _Record:
         return True
 
     @cached_property
-    def _facts(self) -> Leaf:
-        return Leaf.parse(self.leaf)
+    def _facts(self) -> ReleaseEntry:
+        return ReleaseEntry.parse(self.leaf)
 
     def _verify(self, made: ReceiptRecord) -> None:
         """The owner's checks. A custodian could satisfy the worker, and leave a receipt with which no result opens."""
@@ -574,7 +579,7 @@ def _store(session: Session, answered: Sequence[_Answered], now: int) -> None:
 def _store_rank(session: Session, record: _Record, receipts: Sequence[ReceiptRecord]) -> bool:
     """Record the release in its rank's seat. Returns whether it is also the job's own release."""
     job = record.job
-    seat = by_key(session, SeatRow, job.job_id, job.rank)
+    seat = by_key(session, RankRow, job.job_id, job.rank)
     if seat is None or seat.seat != job.seat:
         return False  # another attempt has begun
     seat.leaf, seat.leaf_index, seat.evidence = record.leaf, record.leaf_index, record.evidence
@@ -597,7 +602,7 @@ def _load_ranks(session: Session, job_id: str) -> dict[int, ReleaseRecord]:
     }
 
 
-def load_release(database: Statements, job_id: str) -> ReleaseRecord | None:
+def load_release(database: SqlTransaction, job_id: str) -> ReleaseRecord | None:
     """The latest recorded release to a worker."""
     for worker, leaf, leaf_index, evidence in database.execute(_RELEASE, (job_id,)).fetchall():
         receipts = tuple(ReceiptRecord(*row) for row in database.execute(_RECEIPTS, (job_id,)).fetchall())

@@ -13,7 +13,7 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.leaves.types import Run
 from keyquorum_core.quorum import Quorum
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_status
 
@@ -23,7 +23,7 @@ def runs_of(data: Iterable[pb.DataInput], release: bytes) -> list[Run]:
     limiting = [grant for grant in (Grant.peek(each.grant) for each in data if each.grant) if grant.runs]
     if not limiting:
         return []
-    leaf = Leaf.parse(release)
+    leaf = ReleaseEntry.parse(release)
     return [Run(grant_id=each.id, job_id=leaf.job_id, recipient_sha256=leaf.run, time=leaf.time) for each in limiting]
 
 

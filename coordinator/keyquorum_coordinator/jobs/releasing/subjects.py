@@ -33,7 +33,7 @@ _Columns = tuple[str, str, str, str, str, str, int, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ListedSubject:
     """A stored subject. Its ``handle`` changes whenever its documents do."""
 
     kind: str
@@ -51,11 +51,11 @@ class Subjects:
         self._database = database
         self._grants = Grants(database, clock)
         self._clock = clock
-        self._listed: dict[tuple[_Columns, str], Listed] = {}
+        self._listed: dict[tuple[_Columns, str], ListedSubject] = {}
         self._data_of: dict[str, tuple[str, ...]] = {}
         """The digests of the data sets of each service."""
 
-    async def all(self) -> list[Listed]:
+    async def all(self) -> list[ListedSubject]:
         """Without what is revoked or has passed its own end. Only one call may run at a time."""
         rows, data_of_grants = await self._database.read(self._rows)
         services = [row[1] for row in rows if row[0] == "service"]
@@ -114,7 +114,7 @@ class Subjects:
                 data_of[grant_id] = digest
         return rows, data_of
 
-    async def documents(self, wanted: Sequence[Listed]) -> list[pb.SubjectDocuments]:
+    async def documents(self, wanted: Sequence[ListedSubject]) -> list[pb.SubjectDocuments]:
         """The documents of the first of these, as many as fit into one message. Those that are gone are left out."""
 
         def read(session: Session) -> list[pb.SubjectDocuments]:
@@ -127,7 +127,7 @@ class Subjects:
 
         return await self._database.read(read)
 
-    def _documents(self, listed: Listed, session: Session) -> pb.SubjectDocuments | None:
+    def _documents(self, listed: ListedSubject, session: Session) -> pb.SubjectDocuments | None:
         found = pb.SubjectDocuments(handle=listed.handle)
         if listed.kind == "service":
             found.manifest = session.scalar(select(ServiceRow.manifest).filter_by(service_id=listed.id)) or b""
@@ -170,10 +170,10 @@ def _data_of(services: Sequence[str], session: Session) -> dict[str, tuple[str, 
     return found
 
 
-def _listed(row: _Columns, inputs: str) -> Listed:
+def _listed(row: _Columns, inputs: str) -> ListedSubject:
     kind, own_id, owner, name, grantee, key_id, epoch, end = row
     subject = pb.Subject(
         kind=kind, id=own_id, owner=owner, name=name, grantee=grantee, key_id=key_id, epoch=epoch, not_after=end
     )
     handle = hashlib.sha256(repr((row, inputs)).encode()).digest()[:HANDLE]
-    return Listed(kind, own_id, (owner, grantee), subject.SerializeToString(), handle)
+    return ListedSubject(kind, own_id, (owner, grantee), subject.SerializeToString(), handle)

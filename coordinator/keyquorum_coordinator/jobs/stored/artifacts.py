@@ -29,9 +29,9 @@ from keyquorum_coordinator.jobs.stored.uncommitted import touch
 from keyquorum_coordinator.jobs.stored.uploads import (
     CHUNK,
     ArtifactState,
-    Known,
-    Part,
+    KnownParts,
     Upload,
+    UploadPart,
     WriteRight,
     object_path,
     parts_of,
@@ -78,7 +78,7 @@ class ArtifactStore:
         self._clock = clock
         self.on_bytes = on_bytes
         self._uploads: dict[tuple[str, str], Upload] = {}
-        self._known: Cache[tuple[str, str], Known] = Cache(_MAX_KNOWN)
+        self._known: Cache[tuple[str, str], KnownParts] = Cache(_MAX_KNOWN)
         self._troubles: Cache[str, str] = Cache(_MAX_TROUBLES)
 
     async def state(self, job_id: str, kind: str) -> ArtifactState:
@@ -205,7 +205,7 @@ class ArtifactStore:
                 Reason.MALFORMED, "the offset is past the end", expected=f"at most {state.committed}", actual=offset
             )
 
-        async def read(part: Part, start: int) -> bytes:
+        async def read(part: UploadPart, start: int) -> bytes:
             size = min(CHUNK, part.size - start)
             with self.noting(job_id):
                 data = await self.get(object_path(job_id, kind, generation, part.number), start, size)
@@ -313,7 +313,7 @@ class ArtifactStore:
     def is_current(self, upload: Upload) -> bool:
         return self._uploads.get((upload.job_id, upload.kind)) is upload
 
-    def known(self, job_id: str, kind: str) -> Known | None:
+    def known(self, job_id: str, kind: str) -> KnownParts | None:
         """The parts that this process has already stored or checked. It need not read them again."""
         return self._known.get((job_id, kind))
 

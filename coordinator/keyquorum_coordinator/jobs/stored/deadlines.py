@@ -12,7 +12,7 @@ from keyquorum_coordinator.jobs.stored import moves, seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD, WAITING, JobState
 from keyquorum_coordinator.storage.database import Database, JobRow
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_core.errors import UnavailableError
 from keyquorum_core.times import duration
 
@@ -33,8 +33,8 @@ _SILENT: Final = (
     (JobRow.state.in_(HELD) & (JobRow.heartbeat_at < bindparam("silent_since")))
     | ((JobRow.state == JobState.CLAIMED) & (JobRow.heartbeat_at < bindparam("claimed_before")))
     # Ranks can share a name, so each has its own sign of life.
-) & ~select(SeatRow.rank).where(SeatRow.job_id == JobRow.job_id).exists()
-_LOST: Final = seats.at_work().where(SeatRow.heartbeat_at < bindparam("rank_silent_since"))
+) & ~select(RankRow.rank).where(RankRow.job_id == JobRow.job_id).exists()
+_LOST: Final = seats.at_work().where(RankRow.heartbeat_at < bindparam("rank_silent_since"))
 _ANY_DUE_OR_LOST: Final = select(_LOST.exists() | select(JobRow.job_id).where(_DUE).exists())
 _CLAIMED: Final = select(JobRow.job_id).where(JobRow.state == JobState.CLAIMED).limit(_MASS_START)
 _SILENT_HOLDERS: Final = select(JobRow.job_id, JobRow.worker, JobRow.state, JobRow.heartbeat_at).where(_SILENT)

@@ -9,7 +9,7 @@ from sqlalchemy import delete
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
-from keyquorum_coordinator.storage.plain import Statements
+from keyquorum_coordinator.storage.plain import SqlTransaction
 from keyquorum_coordinator.storage.review_tables import HeldRow
 from keyquorum_core.datasets.review import Lock, read_start
 
@@ -39,6 +39,6 @@ async def note_held(artifacts: ArtifactStore, job_id: str) -> None:
     await artifacts.database.write(enter)
 
 
-def decisions_for(database: Statements, job_id: str, reader: str) -> list[bytes]:
+def decisions_for(database: SqlTransaction, job_id: str, reader: str) -> list[bytes]:
     """The signed decisions about a job's result for this reader."""
     return [each for (each,) in database.execute(_DECISIONS, (job_id, reader)).fetchall() if each]

@@ -26,11 +26,11 @@ from keyquorum_core.leaves.types import (
     JobDenied,
     JobSubmitted,
     PolicyDecision,
-    Result,
+    ResultEntry,
     ResultOfRanks,
 )
 from keyquorum_core.ledger.merkle import leaf_hash
-from keyquorum_core.policy.engine import Decision
+from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.release.key_request import KeyRequest, open_request, peek_request
 
 _DECIDED = ("policy_sha256", "policy_version", "decision_sha256")
@@ -57,7 +57,7 @@ def _job(manifest: Manifest | KeyRequest, payload_sha256: str, job_id: str) -> d
     }
 
 
-def submission_leaf(
+def submission_entry(
     manifest: Manifest | KeyRequest, payload: bytes, now: int, decision: PolicyDecision = NO_POLICY
 ) -> JobSubmitted:
     """The leaf for a submitted manifest or key request. ``decision`` is the coordinator's policy decision.
@@ -73,7 +73,7 @@ def submission_leaf(
     )
 
 
-def decision_of(decision: Decision) -> PolicyDecision:
+def decision_of(decision: CedarDecision) -> PolicyDecision:
     """A policy decision in the form that leaves contain."""
     return PolicyDecision(decision.bundle_digest, decision.bundle_version, decision.digest.hex())
 
@@ -128,7 +128,7 @@ def denial_of_release(
     )
 
 
-def result_leaf(session: Session, row: JobRow, now: int, error: KeyquorumError | None) -> Result:
+def result_entry(session: Session, row: JobRow, now: int, error: KeyquorumError | None) -> ResultEntry:
     """The leaf about how a job ended. Call this in the transaction that ends the job."""
     state = JobState(row.state)
     digests = {"result": NOTHING, "log": NOTHING}
@@ -139,7 +139,7 @@ def result_leaf(session: Session, row: JobRow, now: int, error: KeyquorumError |
         for artifact in copies(within(session), ArtifactRow, "job_id = ? AND complete", row.job_id):
             if artifact.kind in digests:
                 digests[artifact.kind] = (artifact.sha256 or b"").hex()
-    leaf: Callable[..., Result] = Result
+    leaf: Callable[..., ResultEntry] = ResultEntry
     machines = [evidence]
     if row.statement and len(seats.names(session, row.job_id)) > 1:
         machines += [each.evidence for each in seats.of_job(session, row.job_id)[1:]]

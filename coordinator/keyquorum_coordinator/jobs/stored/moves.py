@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.interim import distrust_checkpoints, made_progress
-from keyquorum_coordinator.jobs.stored.leaves import result_leaf
+from keyquorum_coordinator.jobs.stored.leaves import result_entry
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import (
     FINAL,
@@ -28,7 +28,7 @@ from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineR
 from keyquorum_coordinator.storage.errors import dump_error
 from keyquorum_coordinator.storage.index import things
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.times import duration, moment
@@ -109,7 +109,7 @@ def move(
         row.error = dump_error(error)
     append(session, row, now, detail, error)
     if to in FINAL:
-        enter(session, result_leaf(session, row, now, error), row.job_id)
+        enter(session, result_entry(session, row, now, error), row.job_id)
     if tracing.enabled("coordinator"):
         span = tracing.Span("coordinator", f"job {to}", row.job_id, worker=row.worker or "")
         failure = error or (Reason.JOB_FAILED if to is JobState.FAILED else None)
@@ -267,7 +267,7 @@ def vacate(row: JobRow, now: int, *, counts: bool = True) -> JobState:
 def take_all(session: Session, worker: str, why: KeyquorumError, now: int) -> list[StoredJob]:
     """Take all jobs from a worker because of ``why``. Jobs with attempts left become ready again."""
     seats.withdraw(session, worker)  # its offer would still become a rank
-    seated = JobRow.job_id.in_(select(SeatRow.job_id).where(SeatRow.worker == worker))
+    seated = JobRow.job_id.in_(select(RankRow.job_id).where(RankRow.worker == worker))
     held = session.scalars(select(JobRow).where((JobRow.worker == worker) | seated, JobRow.state.in_(HELD))).all()
     out = []
     for row in held:

@@ -15,7 +15,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.uploads import (
     ArtifactState,
-    Part,
+    UploadPart,
     WriteRight,
     begin_generation,
     object_path,
@@ -82,14 +82,14 @@ async def locate(store: ArtifactStore, job: str, kind: str, offset: int) -> pb.B
     """The URLs of some blocks of a complete artifact, from the one that has ``offset``."""
     job, kind = await store.source_of(job, kind)
 
-    def following(session: Session) -> tuple[str, list[Part]]:
+    def following(session: Session) -> tuple[str, list[UploadPart]]:
         row = session.get(ArtifactRow, (job, kind))
         if row is None or not row.complete or offset >= row.committed:
             raise StateError(Reason.NOT_FOUND, f"the {kind} of job {job} is not complete, or ends before this offset")
         each = ArtifactPartRow
         query = select(each).where(each.job_id == job, each.kind == kind, each.offset + each.size > offset)
         rows = session.scalars(query.order_by(each.number).limit(_URLS))
-        return row.generation, [Part(part.number, part.offset, part.size, b"") for part in rows]
+        return row.generation, [UploadPart(part.number, part.offset, part.size, b"") for part in rows]
 
     generation, parts = await store.database.read(following)
     places = await _signed(store, job, kind, generation, parts, write=False)
@@ -97,8 +97,8 @@ async def locate(store: ArtifactStore, job: str, kind: str, offset: int) -> pb.B
     return places
 
 
-def _part(number: int, size: int) -> Part:
-    return Part(number, number * BLOCK_BYTES, min(BLOCK_BYTES, size - number * BLOCK_BYTES), b"")
+def _part(number: int, size: int) -> UploadPart:
+    return UploadPart(number, number * BLOCK_BYTES, min(BLOCK_BYTES, size - number * BLOCK_BYTES), b"")
 
 
 def _open_row(session: Session, job: str, kind: str, generation: str, right: WriteRight) -> ArtifactRow:
@@ -130,7 +130,7 @@ async def _finish(
 
 
 async def _signed(
-    store: ArtifactStore, job: str, kind: str, generation: str, parts: list[Part], *, write: bool
+    store: ArtifactStore, job: str, kind: str, generation: str, parts: list[UploadPart], *, write: bool
 ) -> pb.BlockPlaces:
     def work() -> pb.BlockPlaces:
         places = pb.BlockPlaces(folder=object_path(job, kind, generation, 0).rpartition("/")[0])

@@ -12,14 +12,14 @@ from keyquorum_coordinator.jobs.stored import moves, seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.storage.database import JobRow
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rank_tables import RankRow
 
-_HAS_RANKS = select(SeatRow.rank).where(SeatRow.job_id == JobRow.job_id).exists()
+_HAS_RANKS = select(RankRow.rank).where(RankRow.job_id == JobRow.job_id).exists()
 _JOBS = select(JobRow, _HAS_RANKS).where(JobRow.job_id.in_(bindparam("jobs")))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Report:
+class WorkerReport:
     """Each of the ``steps`` is a state and its detail."""
 
     job_id: str
@@ -29,14 +29,18 @@ class Report:
     seat: str
 
 
-def store_all(reports: Sequence[Report], session: Session, now: int) -> dict[Report, tuple[StoredJob | None, bool]]:
+def store_all(
+    reports: Sequence[WorkerReport], session: Session, now: int
+) -> dict[WorkerReport, tuple[StoredJob | None, bool]]:
     """For each report about a job that exists: the job if its worker still holds it, and whether it has changed."""
     found = session.execute(_JOBS, {"jobs": [each.job_id for each in reports]})
     rows = {row.job_id: (row, has_ranks) for row, has_ranks in found}
     return {each: _store(session, each, *rows[each.job_id], now) for each in reports if each.job_id in rows}
 
 
-def _store(session: Session, report: Report, row: JobRow, has_ranks: bool, now: int) -> tuple[StoredJob | None, bool]:
+def _store(
+    session: Session, report: WorkerReport, row: JobRow, has_ranks: bool, now: int
+) -> tuple[StoredJob | None, bool]:
     if row.worker != report.worker or row.state not in HELD:
         return None, False
     # A worker with the first rank's name could use up attempts, or make a cancellation discard the output.

@@ -17,7 +17,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rank_tables import OfferRow, SeatRow
+from keyquorum_coordinator.storage.rank_tables import OfferRow, RankRow
 from keyquorum_core.datasets.review import framed, read_frame
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.ranks import MAX_SEALED_NOTE, Card
@@ -32,20 +32,20 @@ class Said:
     done: bool
 
 
-def of_held_jobs() -> Select[SeatRow]:
+def of_held_jobs() -> Select[RankRow]:
     """The seats of all attempts that have not ended."""
     held = select(JobRow.job_id).where(JobRow.state.in_(HELD))
-    return select(SeatRow).where(SeatRow.job_id.in_(held))
+    return select(RankRow).where(RankRow.job_id.in_(held))
 
 
-def at_work() -> Select[SeatRow]:
+def at_work() -> Select[RankRow]:
     """The seats whose workers have not finished their part of a job that is held."""
-    return of_held_jobs().where(~SeatRow.done)
+    return of_held_jobs().where(~RankRow.done)
 
 
-_OF_JOB = select(SeatRow).where(SeatRow.job_id == bindparam("job")).order_by(SeatRow.rank)
+_OF_JOB = select(RankRow).where(RankRow.job_id == bindparam("job")).order_by(RankRow.rank)
 _WITHDRAW = delete(OfferRow).where(OfferRow.worker == bindparam("worker"))
-_WAITING_FOR = at_work().where(SeatRow.worker == bindparam("worker"), ~SeatRow.begun).limit(1)
+_WAITING_FOR = at_work().where(RankRow.worker == bindparam("worker"), ~RankRow.begun).limit(1)
 
 
 def holds(session: Session, row: JobRow, worker: str) -> bool:
@@ -54,11 +54,11 @@ def holds(session: Session, row: JobRow, worker: str) -> bool:
         return False
     if row.worker == worker:
         return True
-    seated = select(SeatRow.rank).where(SeatRow.job_id == row.job_id, SeatRow.worker == worker).limit(1)
+    seated = select(RankRow.rank).where(RankRow.job_id == row.job_id, RankRow.worker == worker).limit(1)
     return session.scalar(seated) is not None
 
 
-def of_job(session: Session, job_id: str) -> Sequence[SeatRow]:
+def of_job(session: Session, job_id: str) -> Sequence[RankRow]:
     """The job's seats by rank. None for a job on one machine."""
     return session.scalars(_OF_JOB, {"job": job_id}).all()
 
@@ -76,16 +76,16 @@ def outdated(session: Session, job_id: str, seat: str) -> bool:
     return bool(present) and seat not in present
 
 
-def taken(session: Session, job_id: str, worker: str, seat: str) -> SeatRow:
+def taken(session: Session, job_id: str, worker: str, seat: str) -> RankRow:
     """The caller's seat. Raises :class:`RefusedError` (``ROLE``), also for the seat of an earlier attempt."""
-    own = select(SeatRow).where(SeatRow.job_id == job_id, SeatRow.worker == worker, SeatRow.seat == seat)
+    own = select(RankRow).where(RankRow.job_id == job_id, RankRow.worker == worker, RankRow.seat == seat)
     found = session.scalars(own).first()
     if found is None:
         raise _no_rank(job_id, worker)
     return found
 
 
-def as_seated(session: Session, seat: SeatRow) -> StoredJob:
+def as_seated(session: Session, seat: RankRow) -> StoredJob:
     """The job as the worker in this seat has it."""
     return replace(job_of(session.get_one(JobRow, seat.job_id)), worker=seat.worker, rank=seat.rank, seat=seat.seat)
 
@@ -102,7 +102,7 @@ def listed(session: Session, job_id: str, worker: str, recipient_sha256: str) ->
     return as_seated(session, own), ranks
 
 
-def say(seat: SeatRow, card: bytes, notes: Sequence[bytes], number: int) -> None:
+def say(seat: RankRow, card: bytes, notes: Sequence[bytes], number: int) -> None:
     """Keep a rank's first card and its newest notes."""
     seat.begun, seat.card = True, seat.card or card
     if notes and number > seat.number:
@@ -111,7 +111,7 @@ def say(seat: SeatRow, card: bytes, notes: Sequence[bytes], number: int) -> None
 
 def said(session: Session, job_id: str) -> list[Said]:
     """By rank. Every rank asks several times a second, so this loads no whole rows."""
-    query = select(SeatRow.card, SeatRow.notes, SeatRow.done).where(SeatRow.job_id == job_id).order_by(SeatRow.rank)
+    query = select(RankRow.card, RankRow.notes, RankRow.done).where(RankRow.job_id == job_id).order_by(RankRow.rank)
     return [Said(card, _unframed(notes), done) for card, notes, done in session.execute(query)]
 
 
@@ -123,7 +123,7 @@ def _unframed(stored: bytes) -> tuple[bytes, ...]:
 
 
 def clear(session: Session, job_id: str) -> None:
-    session.execute(delete(SeatRow).where(SeatRow.job_id == job_id))
+    session.execute(delete(RankRow).where(RankRow.job_id == job_id))
 
 
 def withdraw(session: Session, worker: str) -> bool:

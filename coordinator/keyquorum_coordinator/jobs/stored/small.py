@@ -19,7 +19,7 @@ from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.uncommitted import touch
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, object_path
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow
-from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.plain import SqlTransaction, within
 from keyquorum_coordinator.storage.rows import add_row
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.job.manifest import SMALL_BYTES
@@ -130,7 +130,7 @@ def _record(session: Session, job_id: str, states: Collection[ArtifactState], ge
     return replaced
 
 
-def places_of(database: Statements, job_id: str, kinds: Collection[str]) -> Places:
+def places_of(database: SqlTransaction, job_id: str, kinds: Collection[str]) -> Places:
     """Where those of these artifacts are that are complete and small."""
     rows = database.execute(_SMALL, (job_id, SMALL_BYTES)).fetchall()
     return {kind: (object_path(job_id, kind, generation, 0), size) for kind, generation, size in rows if kind in kinds}

@@ -34,11 +34,11 @@ from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
 from keyquorum_coordinator.storage.grouped import GroupedWrites
 from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.plain import Statements, marks, within
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.plain import SqlTransaction, marks, within
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.job.statements import Opening
+from keyquorum_core.job.statements import KeyCommitment
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_runtime.waiting import to_the_end
 
@@ -59,7 +59,7 @@ _IF_READY = (
     .with_for_update(skip_locked=True)
 )
 # A rank of a worker that was started for its job never belongs to the queue's worker of the same name.
-_LED_BY_NAMED = select(SeatRow.job_id).where(SeatRow.rank == 0, SeatRow.instance != "")
+_LED_BY_NAMED = select(RankRow.job_id).where(RankRow.rank == 0, RankRow.instance != "")
 _LEFT = (
     (JobRow.worker == bindparam("worker"))
     & JobRow.job_id.not_in(_LED_BY_NAMED)
@@ -164,7 +164,7 @@ class JobStore:
         def count(session: Session) -> int:
             def confirmed(job_id: str) -> bool:
                 opening = session.scalar(select(JobRow.opening).where(JobRow.job_id == job_id)) or b""
-                return Opening.peek(opening).confirmed
+                return KeyCommitment.peek(opening).confirmed
 
             known = self._confirmed
             jobs = list(session.scalars(select(JobRow.job_id).where(waiting).limit(_MAX_COUNTED)))
@@ -473,7 +473,7 @@ class JobStore:
 
         Returns the job, or None if the worker must give it up. A report of a state that the job has already left only
         counts as a sign of life. The report is stored also if its worker hangs up: under load, each one would."""
-        report = reports.Report(job_id, worker, [*_steps(passed), _step(state, detail)], keeps_output, seat)
+        report = reports.WorkerReport(job_id, worker, [*_steps(passed), _step(state, detail)], keeps_output, seat)
         self.touch(job_id, worker)  # also if the database does not answer
 
         async def store() -> StoredJob | None:
@@ -490,8 +490,8 @@ class JobStore:
         return await to_the_end(store())
 
     def _store_reports(
-        self, group: Sequence[reports.Report], session: Session
-    ) -> dict[reports.Report, tuple[StoredJob | None, bool]]:
+        self, group: Sequence[reports.WorkerReport], session: Session
+    ) -> dict[reports.WorkerReport, tuple[StoredJob | None, bool]]:
         return reports.store_all(group, session, self._now())
 
     def report_pause(self) -> int:
@@ -604,7 +604,7 @@ class JobStore:
             waiting.set()
 
 
-def _is_clear(database: Statements, worker: str) -> bool:
+def _is_clear(database: SqlTransaction, worker: str) -> bool:
     held = [str(state) for state in HELD]
     return not database.execute(_ANYTHING, (worker, *held, worker, *held, worker, worker)).fetchall()
 
@@ -628,7 +628,7 @@ def _commit(session: Session, job_id: str, opening: bytes, also: Also, now: int)
     return job_of(row), True
 
 
-def load_job(database: Statements, job_id: str) -> StoredJob:
+def load_job(database: SqlTransaction, job_id: str) -> StoredJob:
     """Raises :class:`StateError` (``NOT_FOUND``)."""
     rows = copies(database, JobRow, "job_id = ?", job_id)
     loss = "SELECT 1 FROM losses WHERE kind = ? AND id = ?"
@@ -639,7 +639,7 @@ def load_job(database: Statements, job_id: str) -> StoredJob:
     return job_of(rows[0])
 
 
-def _events(database: Statements, job_id: str, after: int) -> list[StoredJobEvent]:
+def _events(database: SqlTransaction, job_id: str, after: int) -> list[StoredJobEvent]:
     condition = "job_id = ? AND sequence > ? ORDER BY sequence LIMIT ?"
     return [event_of(row) for row in copies(database, EventRow, condition, job_id, after, MAX_EVENTS_PER_READ)]
 

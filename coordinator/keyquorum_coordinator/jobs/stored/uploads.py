@@ -51,7 +51,7 @@ class WriteRight:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class UploadPart:
     """A recorded part. ``prefix_sha256`` is the digest of the artifact up to its end; empty if the part went directly
     to the store."""
 
@@ -62,7 +62,7 @@ class Part:
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class KnownParts:
     """The first parts of an upload, which were stored or checked: their number, size and running hash."""
 
     generation: str = ""
@@ -70,14 +70,14 @@ class Known:
     size: int = 0
     hash: hashlib._Hash = field(default_factory=hashlib.sha256)
 
-    def fits(self, generation: str, parts: list[Part]) -> bool:
+    def fits(self, generation: str, parts: list[UploadPart]) -> bool:
         """Whether these are still the recorded parts."""
         if generation != self.generation or not 0 < self.number <= len(parts):
             return False
         return hmac.compare_digest(parts[self.number - 1].prefix_sha256, self.hash.digest())
 
-    def plus(self, size: int, following: hashlib._Hash) -> Known:
-        return Known(self.generation, self.number + 1, self.size + size, following)
+    def plus(self, size: int, following: hashlib._Hash) -> KnownParts:
+        return KnownParts(self.generation, self.number + 1, self.size + size, following)
 
 
 class _Store(Protocol):
@@ -95,7 +95,7 @@ class _Store(Protocol):
     def noting(self, job_id: str) -> contextlib.AbstractContextManager[None]: ...
     def now(self) -> int: ...
     def is_current(self, upload: Upload) -> bool: ...
-    def known(self, job_id: str, kind: str) -> Known | None: ...
+    def known(self, job_id: str, kind: str) -> KnownParts | None: ...
     def forget(self, upload: Upload) -> None: ...
 
 
@@ -106,7 +106,7 @@ class Upload:
         """``older`` is the upload that this one replaces."""
         self.job_id = job_id
         self.kind = kind
-        self.known = Known()
+        self.known = KnownParts()
         self._lock = asyncio.Lock()  # held while the store is changed
         self._store = store
         self._right = right
@@ -117,12 +117,12 @@ class Upload:
     async def begin(self, offset: int) -> None:
         """Check that the upload can begin at ``offset``, and prepare the store; see :meth:`ArtifactStore.upload`."""
         if offset == 0:
-            self.known = Known(secrets.token_hex(16))
+            self.known = KnownParts(secrets.token_hex(16))
             await self._store.database.write(self._start)
             await self._sweep(frozenset())
             return
 
-        def recorded(session: Session) -> tuple[str, list[Part]]:
+        def recorded(session: Session) -> tuple[str, list[UploadPart]]:
             self._right.check(session)
             return parts_of(session, self.job_id, self.kind)
 
@@ -131,7 +131,7 @@ class Upload:
         if offset != committed:
             raise _wrong_offset(self.job_id, self.kind, committed, offset)
         known = self._store.known(self.job_id, self.kind)
-        self.known = known if known is not None and known.fits(generation, parts) else Known(generation)
+        self.known = known if known is not None and known.fits(generation, parts) else KnownParts(generation)
         paths = [object_path(self.job_id, self.kind, generation, part.number) for part in parts]
         for part in parts[self.known.number :]:
             if not await self._check_part(part, paths[part.number]):
@@ -236,7 +236,7 @@ class Upload:
     async def _drop(self) -> None:
         """Delete what this upload stored, unless the artifact is complete. Only an upload from offset 0 replaces a
         complete artifact."""
-        own, self.known = self.known.generation, Known(secrets.token_hex(16))
+        own, self.known = self.known.generation, KnownParts(secrets.token_hex(16))
 
         def work(session: Session) -> bool:
             row = session.get(ArtifactRow, (self.job_id, self.kind))
@@ -276,7 +276,7 @@ class Upload:
                 raise
             self.known = self.known.plus(len(data), following)
 
-    async def _check_part(self, part: Part, path: str) -> bool:
+    async def _check_part(self, part: UploadPart, path: str) -> bool:
         """Read a stored part. False if the store says that it is missing, or if it differs from its record. Raises
         :class:`UnavailableError` if the store says neither."""
         following = self.known.hash.copy()
@@ -302,7 +302,7 @@ class Upload:
         self._right.check(session)
         begin_generation(session, self.job_id, self.kind, self.known.generation, self._store.now())
 
-    def _cut(self, session: Session, first_lost: Part) -> None:
+    def _cut(self, session: Session, first_lost: UploadPart) -> None:
         self._right.check(session)
         row = self._own(session)
         session.execute(
@@ -359,11 +359,11 @@ def _recorded(job_id: str, kind: str) -> ColumnElement[bool]:
     return and_(ArtifactPartRow.job_id == job_id, ArtifactPartRow.kind == kind)
 
 
-def parts_of(session: Session, job_id: str, kind: str) -> tuple[str, list[Part]]:
+def parts_of(session: Session, job_id: str, kind: str) -> tuple[str, list[UploadPart]]:
     """The generation and the recorded parts of an artifact."""
     row = session.get(ArtifactRow, (job_id, kind))
     query = select(ArtifactPartRow).where(_recorded(job_id, kind)).order_by(ArtifactPartRow.number)
-    parts = [Part(part.number, part.offset, part.size, part.prefix_sha256) for part in session.scalars(query)]
+    parts = [UploadPart(part.number, part.offset, part.size, part.prefix_sha256) for part in session.scalars(query)]
     return (row.generation if row else "", parts)
 
 

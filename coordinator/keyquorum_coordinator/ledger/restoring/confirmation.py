@@ -32,11 +32,11 @@ from typing import Final, Literal, TypeAlias
 import grpc.aio
 
 from keyquorum_coordinator.custodians.bounds import clamp
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.log import Log
-from keyquorum_coordinator.ledger.restoring.recovery import Holder, Recovery, uninterrupted
-from keyquorum_coordinator.ledger.restoring.rejoin import Vouching
+from keyquorum_coordinator.ledger.log import TransparencyLog
+from keyquorum_coordinator.ledger.restoring.recovery import CopyHolder, Recovery, uninterrupted
+from keyquorum_coordinator.ledger.restoring.rejoin import RejoinRelay
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import together
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError, failure
@@ -78,14 +78,14 @@ class _Known:
     serves_other: bool = False
 
 
-class Confirmation:
+class NewestLogCheck:
     """Holds the sequencer until the log is known to be the newest. ``on_change`` is called after each change of
     :attr:`state`, and ``keep`` with the newest checkpoint while leaves are missing, or None. While answers are
     missing, ``pass_on`` shows restored custodians the newest checkpoint that was accepted or cosigned."""
 
     def __init__(
         self,
-        log: Log,
+        log: TransparencyLog,
         sequencer: Sequencer,
         fanout: Fanout,
         recovery: Recovery,
@@ -104,7 +104,7 @@ class Confirmation:
         self._pass_on = pass_on
         # With the last cosignatures of a backup, restored custodians would take its history for the whole one.
         self._is_from_backup = is_from_backup
-        self._vouching = Vouching(fanout, cosigned=lambda: None if self._is_from_backup else log.witnessed)
+        self._vouching = RejoinRelay(fanout, cosigned=lambda: None if self._is_from_backup else log.witnessed)
         self._returns: dict[str, asyncio.Task[None]] = {}
         self._name = log_name(log.keys)
         self._known: dict[str, _Known] = {}
@@ -167,7 +167,7 @@ class Confirmation:
             if not again:
                 await self._wait(absent)
 
-    async def _wait(self, absent: Sequence[Link]) -> None:
+    async def _wait(self, absent: Sequence[CustodianLink]) -> None:
         """Wait for the first connection of one of these custodians, but at most half a second."""
         if self.state == "asking" and absent:
             waiting = [asyncio.create_task(link.first_stream.wait()) for link in absent]
@@ -234,7 +234,7 @@ class Confirmation:
             self._stop("asking", self._asking(self._fanout.links))
         await uninterrupted(self._ledger.doubt)
 
-    def _due(self, link: Link) -> bool:
+    def _due(self, link: CustodianLink) -> bool:
         if not link.connected:
             return False
         known = self._known.get(link.id)
@@ -244,7 +244,7 @@ class Confirmation:
             return True
         return self.state != "current" and time.monotonic() - known.asked_at > _ASK_AGAIN
 
-    async def _ask(self, link: Link) -> None:
+    async def _ask(self, link: CustodianLink) -> None:
         connection, now = link.connections, time.monotonic()
         self._asked.add(link.id)
         request = pb.NewestRequest(log=self._name, restore_id=link.restore_id)
@@ -290,7 +290,7 @@ class Confirmation:
             by = [name for name, each in signed.items() if each.checkpoint == proven.checkpoint]
             newest = together(proven, [signed[name] for name in by]) if by else proven
             self._stop("behind", _behind(size, target, by, self._ledger.gap), newest if target > size else None)
-            holders = [Holder(self._fanout.links[name], *known.copies) for name, known in self._known.items()]
+            holders = [CopyHolder(self._fanout.links[name], *known.copies) for name, known in self._known.items()]
             return target > size and await self._recovery.run(newest, holders)
         claimed = {name: known.size for name, known in self._known.items() if known.signed is None}
         ahead = [name for name, each in claimed.items() if each > size]

@@ -20,7 +20,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig
-from keyquorum_coordinator.ledger.log import Entry, Log
+from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.restoring.lost_log import with_request_ids
 from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest, read_newest
@@ -28,10 +28,10 @@ from keyquorum_coordinator.ledger.setup import create_ledger, open_log, stored_c
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, load_log_key
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, JobRow, ReleaseRow
-from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import Change, Continuation, JobSubmitted
+from keyquorum_core.leaves.types import ChangeEntry, JobSubmitted, SuccessorLedgerEntry
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.tiles import TILE_WIDTH, EntryBundle, decode_bundle, tile_width
 from keyquorum_runtime.disk.atomic import replace_file, write_new
@@ -100,7 +100,7 @@ def continue_log(
         changes = [] if from_custodians else _changes(config, jobs)
         for start in range(0, len(changes), _BATCH):
             _add(log, changes[start : start + _BATCH])
-        for batch in _submissions(_old_leaves(config, gaps=from_custodians), jobs):
+        for batch in _submissions(_old_entries(config, gaps=from_custodians), jobs):
             _add(log, batch)
         _releases(log, jobs)
         size = log.size
@@ -112,9 +112,9 @@ def continue_log(
     return Continued(signer.keys, last, size, changed)
 
 
-def _continues(log: Log, old: LogKeys, last: SignedCheckpoint) -> bool:
+def _continues(log: TransparencyLog, old: LogKeys, last: SignedCheckpoint) -> bool:
     found = log.find(FIRST_LEAF)
-    first = None if found is None else Continuation.parse(found[1])
+    first = None if found is None else SuccessorLedgerEntry.parse(found[1])
     return first is not None and first == continue_from(old, last.checkpoint, first.time)
 
 
@@ -216,7 +216,7 @@ def _submissions(leaves: Iterator[bytes], jobs: Database) -> Iterator[list[tuple
         yield batch
 
 
-def _old_leaves(config: CoordinatorConfig, *, gaps: bool = False) -> Iterator[bytes]:
+def _old_entries(config: CoordinatorConfig, *, gaps: bool = False) -> Iterator[bytes]:
     """With ``gaps``, unreadable parts are left out. The admin decides that, because a store may only be away."""
     try:
         old = open_log(config, unconfirmed=True)
@@ -250,8 +250,8 @@ def _changes(config: CoordinatorConfig, jobs: Database) -> list[tuple[bytes, byt
     """The old change leaves, up to the first whose content is lost. The coordinator gets the rest when it starts."""
     stored = jobs.run_read(lambda session: set(session.scalars(select(ChangeRow.content_sha256))))
     found = []
-    for leaf in _old_leaves(config):
-        if (change := Change.recognise(leaf)) is None:
+    for leaf in _old_entries(config):
+        if (change := ChangeEntry.recognise(leaf)) is None:
             continue
         if change.content_sha256 not in stored:
             break
@@ -259,7 +259,7 @@ def _changes(config: CoordinatorConfig, jobs: Database) -> list[tuple[bytes, byt
     return list(with_request_ids(found))
 
 
-def _releases(log: Log, jobs: Database) -> None:
+def _releases(log: TransparencyLog, jobs: Database) -> None:
     """Add the recorded releases to workers, and note their new places. Owners verify results with them."""
     names = jobs.run_read(lambda session: list(session.scalars(select(ReleaseRow.job_id).order_by(ReleaseRow.job_id))))
     for start in range(0, len(names), _BATCH):
@@ -267,8 +267,8 @@ def _releases(log: Log, jobs: Database) -> None:
 
         def move(session: Session, some: list[str] = some) -> None:
             own = select(ReleaseRow).where(ReleaseRow.job_id.in_(some))
-            ranks = select(SeatRow).where(SeatRow.job_id.in_(some), SeatRow.signer != "", SeatRow.rank > 0)
-            rows: list[ReleaseRow | SeatRow] = [*session.scalars(own), *session.scalars(ranks)]
+            ranks = select(RankRow).where(RankRow.job_id.in_(some), RankRow.signer != "", RankRow.rank > 0)
+            rows: list[ReleaseRow | RankRow] = [*session.scalars(own), *session.scalars(ranks)]
             entries = _add(log, [(release_id(bytes(row.leaf)), bytes(row.leaf)) for row in rows])
             for row, entry in zip(rows, entries, strict=True):
                 row.leaf_index = entry.index
@@ -276,7 +276,7 @@ def _releases(log: Log, jobs: Database) -> None:
         jobs.run_write(move)
 
 
-def _add(log: Log, batch: list[tuple[bytes, bytes]]) -> list[Entry]:
+def _add(log: TransparencyLog, batch: list[tuple[bytes, bytes]]) -> list[LogPosition]:
     out = []
     for entry in log.add(batch):
         if isinstance(entry, KeyquorumError):

@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 
 import grpc.aio
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.contents import Contents
+from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.leaves.types import Change, Continuation
+from keyquorum_core.leaves.types import ChangeEntry, SuccessorLedgerEntry
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
@@ -28,19 +28,19 @@ from keyquorum_runtime.system.logs import logger
 _ANSWER_SECONDS: Final = 10.0
 _PAGE: Final = 2048
 """The leaves that are taken from one answer. An honest custodian sends no more."""
-_CONTINUATION: Final = f'"type":"{Continuation.TYPE}"'.encode()
+_CONTINUATION: Final = f'"type":"{SuccessorLedgerEntry.TYPE}"'.encode()
 
 _log = logger()
 
 
-class Report(NamedTuple):
+class CustodianReport(NamedTuple):
     """The change leaves that a custodian has read, and how many of them it knows to be decided. NOT VERIFIED."""
 
     leaves: Sequence[bytes]
     decided: int
 
 
-async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Contents, now: int) -> None:
+async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: ChangeContents, now: int) -> None:
     """Call this before the roster is entered, because the old changes must come first. It may be repeated.
 
     Raises ``UNAVAILABLE`` until a quorum has answered, ``QUOTA``, ``STORAGE``, and as :meth:`Sequencer.append`."""
@@ -65,7 +65,7 @@ async def enter_lost_changes(sequencer: Sequencer, fanout: Fanout, contents: Con
                 raise
 
 
-async def _is_named(sequencer: Sequencer, contents: Contents, own: Roster) -> bool:
+async def _is_named(sequencer: Sequencer, contents: ChangeContents, own: Roster) -> bool:
     """Whether the log has a roster that names it: ``own``, or one before it. The old changes came before that leaf."""
     roster: Roster | None = own
     while roster is not None and roster.log_key == own.log_key:
@@ -77,7 +77,7 @@ async def _is_named(sequencer: Sequencer, contents: Contents, own: Roster) -> bo
     return False
 
 
-async def _reports(fanout: Fanout, contents: Contents) -> dict[str, Report]:
+async def _reports(fanout: Fanout, contents: ChangeContents) -> dict[str, CustodianReport]:
     """Also stores the contents that the database lacks. All reports advance together, so that each page can be
     compared with the others' before anything is stored."""
     reports = {}
@@ -105,7 +105,7 @@ class _Reading:
     Leaves that no quorum shares count for this custodian's quota. A report over the quota is neither cut nor left out,
     because it could be the only one with a decided change. The next attempt goes on from what is stored."""
 
-    def __init__(self, link: Link, contents: Contents) -> None:
+    def __init__(self, link: CustodianLink, contents: ChangeContents) -> None:
         self._link = link
         self._contents = contents
         self._leaves: list[bytes] = []
@@ -114,8 +114,8 @@ class _Reading:
         self._repeats = 0
 
     @property
-    def report(self) -> Report:
-        return Report(self._leaves, self._decided)
+    def report(self) -> CustodianReport:
+        return CustodianReport(self._leaves, self._decided)
 
     async def next_page(self) -> list[tuple[int, bytes]] | None:
         """The next leaves, with their places. None if the custodian does not answer."""
@@ -131,7 +131,7 @@ class _Reading:
     async def take(self, page: list[tuple[int, bytes]], shared: set[tuple[int, bytes]]) -> bool:
         """False if a leaf cannot be in the ledger. Raises ``QUOTA`` and ``STORAGE``."""
         for place, leaf in page:
-            change, limited = Change.recognise(leaf), (place, leaf) not in shared
+            change, limited = ChangeEntry.recognise(leaf), (place, leaf) not in shared
             if change is None:
                 return False
             is_new = change.content_sha256 not in self._sizes
@@ -150,12 +150,12 @@ class _Reading:
         return True
 
 
-def _without_needless_future(reports: Mapping[str, Report], fanout: Fanout, now: int) -> list[Report]:
+def _without_needless_future(reports: Mapping[str, CustodianReport], fanout: Fanout, now: int) -> list[CustodianReport]:
     """Each report up to its first leaf that would set the ledger's time ahead, and that the new log can do without.
 
     The ledger's time never goes back. A future one stops nothing, but last moments no longer pass."""
     read = {name: set(report.leaves) for name, report in reports.items()}
-    times = {leaf: Change.parse(leaf).time for leaf in set[bytes]().union(*read.values())}
+    times = {leaf: ChangeEntry.parse(leaf).time for leaf in set[bytes]().union(*read.values())}
     shared = now + CLOCK_SKEW
     for leaf, time in times.items():
         if time > shared and fanout.quorum.is_qualified({name for name in read if leaf in read[name]}):
@@ -168,12 +168,12 @@ def _without_needless_future(reports: Mapping[str, Report], fanout: Fanout, now:
         if decided > shared:
             _log.warning("ledger.time_ahead", custodian=name, ledger_time=decided)
     return [
-        Report(list(takewhile(lambda leaf: times[leaf] <= latest, report.leaves)), report.decided)
+        CustodianReport(list(takewhile(lambda leaf: times[leaf] <= latest, report.leaves)), report.decided)
         for report in reports.values()
     ]
 
 
-def in_order(reports: Sequence[Report]) -> dict[bytes, bytes]:
+def in_order(reports: Sequence[CustodianReport]) -> dict[bytes, bytes]:
     """The leaves of all reports, by their request ids. Where reports contradict each other, a decided leaf comes first,
     because its custodian accepts nothing else. Among equals, the order of the most comes first."""
     first: list[bytes] = []
@@ -195,11 +195,11 @@ def with_request_ids(leaves: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
     """A content usually enters once. But if the old log had it twice, the new one needs both for the same history."""
     seen = Counter[str]()
     for leaf in leaves:
-        sha256 = Change.parse(leaf).content_sha256
+        sha256 = ChangeEntry.parse(leaf).content_sha256
         yield change_id(sha256, seen[sha256]), leaf
         seen[sha256] += 1
 
 
 def change_id(sha256: str, earlier: int = 0) -> bytes:
     """The request id of a leaf with this content, after so many ``earlier`` ones."""
-    return request_id(Change.TYPE, sha256, str(earlier)) if earlier else request_id(Change.TYPE, sha256)
+    return request_id(ChangeEntry.TYPE, sha256, str(earlier)) if earlier else request_id(ChangeEntry.TYPE, sha256)

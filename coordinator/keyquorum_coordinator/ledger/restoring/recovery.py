@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 
 import grpc.aio
 
-from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.ledger.log import Log
+from keyquorum_coordinator.custodians.connection import CustodianLink
+from keyquorum_coordinator.ledger.log import TransparencyLog
 from keyquorum_coordinator.ledger.setup import RequestIds
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, log_name
@@ -45,10 +45,10 @@ async def uninterrupted(call: Callable[..., _T], *arguments: object) -> _T:
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class CopyHolder:
     """A custodian with copies of the leaves from ``first`` up to, but without, ``end``."""
 
-    link: Link
+    link: CustodianLink
     first: int
     end: int
 
@@ -56,12 +56,12 @@ class Holder:
 class Recovery:
     """Fetches lost leaves of ``log``, and adds them."""
 
-    def __init__(self, log: Log, request_ids: RequestIds) -> None:
+    def __init__(self, log: TransparencyLog, request_ids: RequestIds) -> None:
         self._ledger = log
         self._request_ids = request_ids
         self._name = log_name(log.keys)
 
-    async def run(self, target: SignedCheckpoint, holders: Iterable[Holder]) -> bool:
+    async def run(self, target: SignedCheckpoint, holders: Iterable[CopyHolder]) -> bool:
         """Add all leaves up to ``target``. Returns False if no source has all of them.
 
         Raises ``STORAGE`` if the log's stores fail."""
@@ -83,7 +83,7 @@ class Recovery:
                 return True
         return False
 
-    async def _read(self, link: Link, first: int, end: int) -> list[bytes]:
+    async def _read(self, link: CustodianLink, first: int, end: int) -> list[bytes]:
         out: list[bytes] = []
         began, size = time.monotonic(), 0
         while first + len(out) < end:
@@ -116,5 +116,5 @@ class Recovery:
 
     def add(self, first: int, leaves: Sequence[bytes], target: SignedCheckpoint) -> None:
         """Add leaves from number ``first`` on, after they were verified with ``target``. Blocking. Raises as
-        :meth:`Log.adopt`."""
+        :meth:`TransparencyLog.adopt`."""
         self._ledger.adopt(first, leaves, self._request_ids(leaves), target)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import grpc.aio
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.backup.testimony_checks import open_testimony
 from keyquorum_core.encoding.names import MAX_EPOCHS
@@ -42,7 +42,7 @@ _WAITS: Final = frozenset({Reason.APPROVAL, Reason.RESTORED, Reason.STALE})
 _log = logger()
 
 
-class Vouching:
+class RejoinRelay:
     """Passes questions and testimonies between custodians. ``cosigned`` returns the newest checkpoint that a quorum
     has cosigned."""
 
@@ -72,7 +72,11 @@ class Vouching:
         try:
             asked = await _call(link, lambda stub: stub.Challenge(pb.ChallengeRequest(), timeout=_TIMEOUT))
             answers = await asyncio.gather(
-                *(self._testimony(other, name, asked) for other in self._fanout.links.values() if other.id != name)
+                *(
+                    self._recovery_statement(other, name, asked)
+                    for other in self._fanout.links.values()
+                    if other.id != name
+                )
             )
             request = _carried(asked.nonce, [each for each in answers if each is not None])
             if (cosigned := self._cosigned()) is not None:
@@ -89,7 +93,9 @@ class Vouching:
         _log.warning("custodian.rejoined", custodian=name, testified=vouched.testified[:64], lacking=lacking[:64])
         return lacking
 
-    async def _testimony(self, link: Link, subject: str, asked: pb.ChallengeResponse) -> pb.TestifyResponse | None:
+    async def _recovery_statement(
+        self, link: CustodianLink, subject: str, asked: pb.ChallengeResponse
+    ) -> pb.TestifyResponse | None:
         request = pb.TestifyRequest(
             subject=subject, nonce=asked.nonce, documents=asked.documents, version=asked.testimony_version
         )
@@ -138,7 +144,7 @@ def _carried(nonce: bytes, answers: Sequence[pb.TestifyResponse]) -> pb.VouchReq
     return request
 
 
-async def _call(link: Link, ask: Callable[[RestorationAsyncStub], Awaitable[T]]) -> T:
+async def _call(link: CustodianLink, ask: Callable[[RestorationAsyncStub], Awaitable[T]]) -> T:
     try:
         return await ask(link.restoration)
     except grpc.aio.AioRpcError as error:

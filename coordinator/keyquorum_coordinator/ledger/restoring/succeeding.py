@@ -15,7 +15,7 @@ from typing import Final
 import grpc.aio
 
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.restoring.continuing import FIRST_LEAF
@@ -23,11 +23,11 @@ from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import JobSubmitted, parse_leaf
+from keyquorum_core.leaves.types import JobSubmitted, parse_ledger_entry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.log_keys import LogKeys, log_name, open_checkpoint
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
@@ -82,7 +82,7 @@ async def _begin(
         if not log.size:
             first = continue_from(lost, last, int(clock()))
             await asyncio.to_thread(log.add, [(FIRST_LEAF, first.to_bytes())])
-        async for leaves in _shared_leaves(lost, last.size, copies, fanout):
+        async for leaves in _shared_entries(lost, last.size, copies, fanout):
             named = [(name, leaf) for leaf in leaves if (name := _request_id_of(leaf))]
             if named:
                 await asyncio.to_thread(log.add, named)  # of a job's submissions, only the first enters
@@ -116,7 +116,7 @@ async def _last_checkpoint(keys: LogKeys, fanout: Fanout) -> tuple[Checkpoint, d
     accepted: dict[str, Checkpoint] = {}
     copies: dict[str, range] = {}
 
-    async def ask(link: Link) -> None:
+    async def ask(link: CustodianLink) -> None:
         try:
             answer = await link.ledger_copies.Newest(pb.NewestRequest(log=log_name(keys)), timeout=_ANSWER_SECONDS)
             if answer.checkpoint:
@@ -135,7 +135,7 @@ async def _last_checkpoint(keys: LogKeys, fanout: Fanout) -> tuple[Checkpoint, d
     return max(accepted.values(), key=lambda each: each.size), copies
 
 
-async def _shared_leaves(
+async def _shared_entries(
     keys: LogKeys, size: int, copies: Mapping[str, range], fanout: Fanout
 ) -> AsyncIterator[list[bytes]]:
     """The old leaves of which a quorum has the same copy, in order. No liar can add a release in this way."""
@@ -162,7 +162,7 @@ async def _shared_leaves(
         place = shared[-1][0] + 1
 
 
-async def _page(link: Link, keys: LogKeys, first: int) -> list[bytes]:
+async def _page(link: CustodianLink, keys: LogKeys, first: int) -> list[bytes]:
     try:
         answer = await link.ledger_copies.Read(pb.ReadRequest(log=log_name(keys), first=first), timeout=_ANSWER_SECONDS)
     except (grpc.aio.AioRpcError, KeyquorumError):
@@ -174,9 +174,9 @@ async def _page(link: Link, keys: LogKeys, first: int) -> list[bytes]:
 def _request_id_of(data: bytes) -> bytes:
     """The request id of a submission or a release. Empty for other leaves."""
     try:
-        leaf = parse_leaf(data)
+        leaf = parse_ledger_entry(data)
     except KeyquorumError:
         return b""
     if isinstance(leaf, JobSubmitted):
         return request_id(leaf.TYPE, leaf.job_id)
-    return release_id(data) if isinstance(leaf, Leaf) else b""
+    return release_id(data) if isinstance(leaf, ReleaseEntry) else b""

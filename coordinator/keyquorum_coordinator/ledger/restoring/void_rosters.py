@@ -10,16 +10,16 @@ import asyncio
 import hashlib
 from collections.abc import AsyncIterator
 
-from keyquorum_coordinator.ledger.contents import Contents, follows
+from keyquorum_coordinator.ledger.contents import ChangeContents, follows
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_core.changes.rules import leaf_of
+from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.leaves.types import Change
+from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import Roster
 
 
-async def repeat_void_rosters(sequencer: Sequencer, contents: Contents, own: Roster, now: int) -> bool:
+async def repeat_rejected_rosters(sequencer: Sequencer, contents: ChangeContents, own: Roster, now: int) -> bool:
     """Give each roster up to ``own`` a leaf after that of its predecessor. Returns false while the database lacks one
     of them or its signatures. Raises as :meth:`Sequencer.append`."""
     chain = await _chain(contents, own)
@@ -32,7 +32,7 @@ async def repeat_void_rosters(sequencer: Sequencer, contents: Contents, own: Ros
     return bool(chain)
 
 
-async def _chain(contents: Contents, own: Roster) -> list[Roster]:
+async def _chain(contents: ChangeContents, own: Roster) -> list[Roster]:
     """The rosters from the ledger's first one to ``own``. Empty if one is missing."""
     chain, digest = [], own.digest
     while (roster := await contents.roster(digest)) is not None:
@@ -43,7 +43,7 @@ async def _chain(contents: Contents, own: Roster) -> list[Roster]:
     return []
 
 
-async def _signed_copies(contents: Contents, roster: Roster, before: Roster | None) -> AsyncIterator[bytes]:
+async def _signed_copies(contents: ChangeContents, roster: Roster, before: Roster | None) -> AsyncIterator[bytes]:
     async for envelope in contents.copies_of_roster(roster.digest):
         if before is None or await asyncio.to_thread(follows, envelope, before):
             yield envelope
@@ -56,7 +56,7 @@ async def _place_after(place: int, copies: AsyncIterator[bytes], sequencer: Sequ
     async for content in copies:
         sha256, count = hashlib.sha256(content).hexdigest(), 0
         while (found := await sequencer.find(change_id(sha256, count))) is not None:
-            index, leaf = found[0], Change.parse(found[1])
+            index, leaf = found[0], ChangeEntry.parse(found[1])
             if index > place and (leaf.kind, leaf.topic_sha256) == (ROSTER.kind, ROSTER.tag):
                 valid.append(index)
             count += 1
@@ -64,4 +64,4 @@ async def _place_after(place: int, copies: AsyncIterator[bytes], sequencer: Sequ
         return min(valid)
     if content is None:
         return None
-    return (await sequencer.append(leaf_of(content, now).to_bytes(), change_id(sha256, count))).index
+    return (await sequencer.append(ledger_entry_of(content, now).to_bytes(), change_id(sha256, count))).index

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from keyquorum_coordinator.ledger.stores.leaf_store import Stored
+from keyquorum_coordinator.ledger.stores.leaf_store import StoredEntries
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import Tile
 
 
-def check_sizes(size: int, stored: Stored) -> None:
+def check_sizes(size: int, stored: StoredEntries) -> None:
     """Raises :class:`StateError` if the leaf store or the checkpoint store was rolled back."""
     if stored.head < size:
         raise StateError(

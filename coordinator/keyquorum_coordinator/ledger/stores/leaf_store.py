@@ -23,7 +23,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from keyquorum_coordinator.ledger.stores.sql_store import SqlStore
 from keyquorum_coordinator.storage.engine import lock_key
-from keyquorum_coordinator.storage.plain import Statements, marks, plain_transaction, single_query
+from keyquorum_coordinator.storage.plain import SqlTransaction, marks, plain_transaction, single_query
 from keyquorum_core.errors import Reason, StateError
 
 FORMAT = 1
@@ -59,7 +59,7 @@ class LogRow(LedgerBase):
     checkpointed: Mapped[int] = mapped_column(BigInteger)
 
 
-class LeafRow(LedgerBase):
+class LedgerEntryRow(LedgerBase):
     __tablename__ = "ledger_leaves"
 
     number: Mapped[int] = mapped_column(
@@ -68,7 +68,7 @@ class LeafRow(LedgerBase):
     leaf: Mapped[bytes] = mapped_column(LargeBinary)
 
 
-class RequestRow(LedgerBase):
+class RequestIdRow(LedgerBase):
     __tablename__ = "ledger_requests"
 
     request_id: Mapped[bytes] = mapped_column(LargeBinary(64), primary_key=True)
@@ -96,7 +96,7 @@ class MovedError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class StoredEntries:
     """The content of the store: leaves ``tiled`` … ``head`` - 1, and the edge of the tree of ``tiled`` leaves.
 
     ``edge`` has the concatenated hashes of each level from 1."""
@@ -107,7 +107,7 @@ class Stored:
     edge: dict[int, bytes]
 
 
-class LeafStore(SqlStore):
+class EntryStore(SqlStore):
     """The leaf store. Methods block, and at most one thread may write. Raises :class:`UnavailableError`
     (``STORAGE``)."""
 
@@ -139,7 +139,7 @@ class LeafStore(SqlStore):
 
     # -- reading ------------------------------------------------------------------------------------------------------
 
-    def stored(self) -> Stored:
+    def stored(self) -> StoredEntries:
         """A consistent view. Raises :class:`StateError`: ``NOT_FOUND``, or ``STATE`` if leaves are missing."""
         self._check_file()
         with self._errors(), self._engine.begin() as connection:
@@ -147,8 +147,8 @@ class LeafStore(SqlStore):
             if row is None:
                 raise self._absent()
             count, first, last = connection.execute(
-                select(func.count(), func.min(LeafRow.number), func.max(LeafRow.number)).where(
-                    LeafRow.number >= row.tiled
+                select(func.count(), func.min(LedgerEntryRow.number), func.max(LedgerEntryRow.number)).where(
+                    LedgerEntryRow.number >= row.tiled
                 )
             ).one()
             edge = {level: bytes(hashes) for level, hashes in connection.execute(select(EdgeRow.level, EdgeRow.hashes))}
@@ -161,7 +161,7 @@ class LeafStore(SqlStore):
                 actual=f"{count} entries from {first} to {last}",
                 next_step="Restore the database from its latest backup. Don't serve this version",
             )
-        return Stored(row.tiled, head, row.checkpointed, edge)
+        return StoredEntries(row.tiled, head, row.checkpointed, edge)
 
     def leaves(self, first: int, last: int) -> list[bytes]:
         """Leaves ``first`` … ``last`` - 1. Leaves that are already in tiles, or not written yet, are left out."""
@@ -252,7 +252,7 @@ class LeafStore(SqlStore):
             done = connection.execute(update(LogRow).where(LogRow.tiled == old).values(tiled=tiled))
             if done.rowcount != 1:
                 raise MovedError
-            connection.execute(delete(LeafRow).where(LeafRow.number < tiled))
+            connection.execute(delete(LedgerEntryRow).where(LedgerEntryRow.number < tiled))
             connection.execute(delete(EdgeRow))
             if edge:
                 connection.execute(
@@ -261,18 +261,18 @@ class LeafStore(SqlStore):
 
     # -- inside -------------------------------------------------------------------------------------------------------
 
-    def _check_head(self, connection: Statements, head: int) -> None:
+    def _check_head(self, connection: SqlTransaction, head: int) -> None:
         # On PostgreSQL, another coordinator can write too, for example one that has lost its lock.
         ((end,),) = connection.execute(_END).fetchall()
         if end != head:
             raise MovedError
 
-    def _check_not_tiled(self, connection: Statements, head: int) -> None:
+    def _check_not_tiled(self, connection: SqlTransaction, head: int) -> None:
         """Call this after the insert. The primary key does not protect a place whose leaf has moved into a tile."""
         if connection.execute("SELECT 1 FROM ledger_log WHERE tiled > ?", (head,)).fetchall():
             raise MovedError
 
-    def _find(self, connection: Statements, request_ids: Sequence[bytes]) -> dict[bytes, int]:
+    def _find(self, connection: SqlTransaction, request_ids: Sequence[bytes]) -> dict[bytes, int]:
         found: dict[bytes, int] = {}
         for start in range(0, len(request_ids), _IDS_PER_QUERY):
             some = request_ids[start : start + _IDS_PER_QUERY]

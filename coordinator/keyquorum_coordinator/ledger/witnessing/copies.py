@@ -19,7 +19,7 @@ import grpc
 import grpc.aio
 
 from keyquorum_coordinator.custodians.bounds import clamp
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.errors import KeyquorumError, Reason, failure
@@ -92,9 +92,9 @@ class Copies:
         self,
         sequencer: Sequencer,
         fanout: Fanout,
-        accepted: Callable[[Link], int],
+        accepted: Callable[[CustodianLink], int],
         contents: Callable[[Iterable[bytes]], Awaitable[list[bytes]]],
-        behind: Callable[[Link, int], None],
+        behind: Callable[[CustodianLink, int], None],
     ) -> None:
         self._contents = contents
         self._behind = behind
@@ -110,14 +110,14 @@ class Copies:
         self._too_large: set[int] = set()
         """The groups of ``_AT_ONCE`` leaves that are sent one entry bundle at a time."""
 
-    def wake(self, link: Link, *, doubt: bool = False) -> None:
+    def wake(self, link: CustodianLink, *, doubt: bool = False) -> None:
         """Continue soon, because this custodian got a new checkpoint. ``doubt``: it may not have got its leaves."""
         if doubt or not self._keeps_up(link):
             self._waking[link.id].set()
         elif link.id not in self._later:
             self._later[link.id] = asyncio.get_running_loop().call_later(_LONG_PAUSE, self._waking[link.id].set)
 
-    def _keeps_up(self, link: Link) -> bool:
+    def _keeps_up(self, link: CustodianLink) -> bool:
         """Whether the custodian reads and keeps new leaves without copies."""
         progress = self._progress.get(link.id)
         if progress is None or progress.connection != link.connections or progress.behind or progress.early:
@@ -135,7 +135,7 @@ class Copies:
                 async with asyncio.timeout(_FINISH_SECONDS):
                     await asyncio.gather(*map(self._attempt, self._fanout.links.values()))
 
-    async def _follow(self, link: Link) -> None:
+    async def _follow(self, link: CustodianLink) -> None:
         while True:
             await self._waking[link.id].wait()
             if (later := self._later.pop(link.id, None)) is not None:
@@ -146,7 +146,7 @@ class Copies:
             await self._attempt(link)
             await asyncio.sleep(_PAUSE - time.monotonic() % _PAUSE)  # all custodians then need the same segment
 
-    async def _attempt(self, link: Link) -> None:
+    async def _attempt(self, link: CustodianLink) -> None:
         try:
             if link.connected:
                 await self._update(link)
@@ -155,7 +155,7 @@ class Copies:
         except Exception as error:
             _log.error("ledger.internal_error", **failure(error))
 
-    async def _update(self, link: Link) -> None:
+    async def _update(self, link: CustodianLink) -> None:
         """Bring a custodian's copies up to the newest checkpoint that it got."""
         progress = self._progress.get(link.id)
         try:
@@ -174,7 +174,7 @@ class Copies:
             progress.early += 1
             self.wake(link)
 
-    async def _pass_on(self, link: Link, progress: _Progress) -> None:
+    async def _pass_on(self, link: CustodianLink, progress: _Progress) -> None:
         """Send segments until the custodian needs no more, or takes none."""
         size = self._accepted(link)
         ahead: _Sent | None = None
@@ -206,7 +206,7 @@ class Copies:
             if ahead is not None:
                 ahead.answer.cancel()
 
-    async def _send(self, link: Link, progress: _Progress, first: int, size: int) -> _Sent:
+    async def _send(self, link: CustodianLink, progress: _Progress, first: int, size: int) -> _Sent:
         segment = await self._cut(first, size)
         message = _message(self._name, segment)
         if progress.read is not None:

@@ -25,22 +25,22 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release, Rest
-from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.ledger.contents import ChangeContents
+from keyquorum_coordinator.ledger.log import LogPosition
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigners import are_enough, chosen, in_step
-from keyquorum_coordinator.ledger.witnessing.round import Round
-from keyquorum_coordinator.ledger.witnessing.spares import Held, Spares
+from keyquorum_coordinator.ledger.witnessing.round import CosigningRound
+from keyquorum_coordinator.ledger.witnessing.spares import HeldRequest, Spares
 from keyquorum_coordinator.ledger.witnessing.updates import Update, Updates
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, failure
-from keyquorum_core.leaves.types import Alarm, custodian_seat
+from keyquorum_core.leaves.types import AlarmEntry, custodian_decision_point
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, witnessed
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare
-from keyquorum_core.ledger.notes import Note, NoteSignature, parse_signature_lines
+from keyquorum_core.ledger.notes import NoteSignature, SignedNote, parse_signature_lines
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import Question
@@ -79,7 +79,7 @@ class Witnesses:
         fanout: Fanout,
         *,
         cosignatures: Cosignatures | None = None,
-        contents: Contents | None = None,
+        contents: ChangeContents | None = None,
         clock: Callable[[], float] = time.time,
         interval: float = 60.0,
         settle: float = 0.5,
@@ -129,7 +129,7 @@ class Witnesses:
     # -- releases -----------------------------------------------------------------------------------------------------
 
     async def release(
-        self, entry: Entry, request: pb.ReleaseRequest, quorum: Quorum | None = None, late: Late | None = None
+        self, entry: LogPosition, request: pb.ReleaseRequest, quorum: Quorum | None = None, late: Late | None = None
     ) -> Release:
         """Send ``request`` to all custodians, each with the ledger updates that it needs. ``entry`` is the place of the
         request's leaf. ``quorum`` is as for :meth:`Fanout.release`.
@@ -158,10 +158,10 @@ class Witnesses:
             for link in links:
                 self._sent(link, updates[link.id])
             for custodian in spare:
-                self._spares.hold(custodian, Held(request, entry, release))
+                self._spares.hold(custodian, HeldRequest(request, entry, release))
             return release
 
-    async def _send_held(self, links: Iterable[Link]) -> None:
+    async def _send_held(self, links: Iterable[CustodianLink]) -> None:
         """Send these custodians their held requests. The caller holds ``_order``.
 
         This comes before anything else for them. Otherwise they would judge a release by changes that came later."""
@@ -211,7 +211,7 @@ class Witnesses:
             async with asyncio.timeout(max(0.0, left)):
                 await self._ready.wait()
 
-    async def _show(self, requests: Sequence[tuple[Entry, pb.ReleaseRequest]], target: SignedCheckpoint) -> None:
+    async def _show(self, requests: Sequence[tuple[LogPosition, pb.ReleaseRequest]], target: SignedCheckpoint) -> None:
         """Put the proofs that ``target`` contains their leaves into the requests, unless they have them."""
         size = target.checkpoint.size
         requests = [
@@ -228,18 +228,20 @@ class Witnesses:
             if request.first_leaf:
                 request.first_inclusion_proof[:] = proofs[request.first_leaf_index]
 
-    def _behind(self, link: Link, read: int) -> None:
+    def _behind(self, link: CustodianLink, read: int) -> None:
         """A custodian that has caught up can cosign again."""
         self._updates.has_read(link, read)
         if link.id not in self._cosigned_last and self._updates.size_at(link) - read <= MAX_TAIL:
             self._cosigned_last.add(link.id)
             self.poke()
 
-    def _sent(self, link: Link, update: Update) -> None:
+    def _sent(self, link: CustodianLink, update: Update) -> None:
         self._updates.sent(link, update)
         self.copies.wake(link)
 
-    async def _again(self, link: Link, ledger_size: int, entry: Entry, request: pb.ReleaseRequest) -> bytes:
+    async def _again(
+        self, link: CustodianLink, ledger_size: int, entry: LogPosition, request: pb.ReleaseRequest
+    ) -> bytes:
         """The request again, for a custodian that has seen ``ledger_size`` leaves. Raises ``LEDGER_CONFLICT`` if this
         log has fewer."""
         async with self._order:
@@ -255,7 +257,7 @@ class Witnesses:
             self.copies.wake(link, doubt=True)
             return copy.SerializeToString() + update.data
 
-    def _check_ahead(self, link: Link, ledger_size: int, target: SignedCheckpoint) -> None:
+    def _check_ahead(self, link: CustodianLink, ledger_size: int, target: SignedCheckpoint) -> None:
         if ledger_size > target.checkpoint.size:
             _log.error("ledger.rolled_back", custodian=link.id, seen=ledger_size, size=target.checkpoint.size)
             raise StateError(
@@ -472,7 +474,7 @@ class Witnesses:
                     await self._publish(target, lines)
                     return True
 
-    async def _collect(self, target: SignedCheckpoint, asked: Round, *, tell: bool) -> set[str]:
+    async def _collect(self, target: SignedCheckpoint, asked: CosigningRound, *, tell: bool) -> set[str]:
         """Wait for all answers and publish them; with ``tell`` also to the custodians. Returns those that have
         cosigned, or none if they are no quorum."""
         await asked.wait()
@@ -497,7 +499,7 @@ class Witnesses:
 
     async def _tell(
         self, *, cosign: bool, always: bool = False, question: Question | None = None
-    ) -> tuple[SignedCheckpoint, Round]:
+    ) -> tuple[SignedCheckpoint, CosigningRound]:
         """Send the newest checkpoint to all connected custodians, with a request to cosign it or with the
         cosignatures."""
         async with self._order:
@@ -505,7 +507,7 @@ class Witnesses:
             await self._send_held(links)
             ahead = max((link.ledger_size for link in links), default=0)
             target = bare(await self._sequencer.reach(ahead))
-            asked = Round((link.id for link in links), self._is_at)
+            asked = CosigningRound((link.id for link in links), self._is_at)
             # Joined messages are merged.
             more = (
                 b""
@@ -530,10 +532,12 @@ class Witnesses:
                 if link.ledger_size < accepted.checkpoint.size:
                     self._is_at(link.id, link.ledger_size)
                     self._send(
-                        link, await self._updates.make(link, accepted, cosign=True), Round([link.id], self._is_at)
+                        link,
+                        await self._updates.make(link, accepted, cosign=True),
+                        CosigningRound([link.id], self._is_at),
                     )
 
-    def _send(self, link: Link, update: Update, asked: Round) -> None:
+    def _send(self, link: CustodianLink, update: Update, asked: CosigningRound) -> None:
         self._sent(link, update)
         self._rounds += 1
         request_id = f"{self._prefix}-w{self._rounds}"
@@ -556,7 +560,7 @@ class Witnesses:
         for custodian, data in answers.items():
             keys = self._keys[custodian]
             try:
-                note = Note(target.note.text, parse_signature_lines(data, f"the cosignatures of {custodian}"))
+                note = SignedNote(target.note.text, parse_signature_lines(data, f"the cosignatures of {custodian}"))
                 seen = witnessed(note, target.checkpoint, {custodian: keys}, now=now, oldest=now - CLOCK_SKEW)
             except KeyquorumError as error:
                 _log.warning("ledger.invalid_cosignature", custodian=custodian, reason=str(error.reason))
@@ -576,7 +580,7 @@ class Witnesses:
                 continue
             self._alarms.add((custodian, evidence))
             _log.error("ledger.alarm", custodian=custodian, **error.as_dict())
-            leaf = _alarm_leaf(custodian, error, int(self._clock()))
+            leaf = _alarm_entry(custodian, error, int(self._clock()))
             if leaf:
                 await self._sequencer.append(leaf, b"alarm:" + hashlib.sha256(leaf).digest())
 
@@ -592,11 +596,11 @@ def _errors_logged() -> Iterator[None]:
         _log.error("ledger.internal_error", **failure(error))
 
 
-def _alarm_leaf(custodian: str, error: KeyquorumError, now: int) -> bytes:
+def _alarm_entry(custodian: str, error: KeyquorumError, now: int) -> bytes:
     try:
-        return Alarm(
+        return AlarmEntry(
             alarm=error.details.get("alarm", ""),
-            seat=custodian_seat(custodian),
+            seat=custodian_decision_point(custodian),
             evidence_sha256=error.details.get("evidence", ""),
             time=now,
         ).to_bytes()

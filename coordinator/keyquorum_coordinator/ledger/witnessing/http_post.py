@@ -14,7 +14,7 @@ from keyquorum_runtime.web.streams import HttpStream
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class HttpAnswer:
     """An HTTP response. ``kind`` is the media type in lower case, without parameters."""
 
     status: int
@@ -22,7 +22,7 @@ class Answer:
     body: bytes
 
 
-async def post(url: str, body: bytes, *, seconds: float, max_bytes: int) -> Answer:
+async def post(url: str, body: bytes, *, seconds: float, max_bytes: int) -> HttpAnswer:
     """Send ``body`` to ``url`` (http or https) and return the response.
 
     Raises :class:`UnavailableError` if there is no response of at most ``max_bytes`` within ``seconds``, or if this
@@ -41,9 +41,9 @@ async def post(url: str, body: bytes, *, seconds: float, max_bytes: int) -> Answ
         ) from None
 
 
-async def _post(url: str, body: bytes, max_bytes: int) -> Answer:
+async def _post(url: str, body: bytes, max_bytes: int) -> HttpAnswer:
     with closing(await HttpStream.open(Route.to(url))) as stream:
         path = urlsplit(url).path or "/"
         response, found = await stream.ask("POST", path, {"Connection": "close"}, body, max_bytes=max_bytes)
     kind = next((value for name, value in response.headers if name == b"content-type"), b"")
-    return Answer(response.status_code, kind.partition(b";")[0].strip().lower().decode("latin-1"), found)
+    return HttpAnswer(response.status_code, kind.partition(b";")[0].strip().lower().decode("latin-1"), found)

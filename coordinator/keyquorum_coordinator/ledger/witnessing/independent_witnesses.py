@@ -15,7 +15,7 @@ from typing import Final
 
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
-from keyquorum_coordinator.ledger.witnessing.http_post import Answer, post
+from keyquorum_coordinator.ledger.witnessing.http_post import HttpAnswer, post
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError, failure
 from keyquorum_core.ledger.add_checkpoint import AddCheckpoint
 from keyquorum_core.ledger.checkpoints import parse_decimal
@@ -135,7 +135,7 @@ class IndependentWitnesses:
             Reason.LEDGER_CONFLICT, f"witness {witness.name} gets checkpoints faster than this coordinator can follow"
         )
 
-    def _take(self, witness: IndependentWitness, target: SignedCheckpoint, answer: Answer) -> int:
+    def _take(self, witness: IndependentWitness, target: SignedCheckpoint, answer: HttpAnswer) -> int:
         if answer.status != 200:
             raise _refusal(witness, answer)
         ours = {(key.name, key.key_id) for key in witness.keys}
@@ -156,7 +156,7 @@ class IndependentWitnesses:
         return cosigned_at
 
 
-def _size(witness: IndependentWitness, answer: Answer) -> int:
+def _size(witness: IndependentWitness, answer: HttpAnswer) -> int:
     """The size of the witness's last checkpoint, from its answer with status 409."""
     if answer.kind != _SIZE or not answer.body.endswith(b"\n"):
         raise MalformedError(
@@ -168,7 +168,7 @@ def _size(witness: IndependentWitness, answer: Answer) -> int:
     return parse_decimal(answer.body[:-1].decode("latin-1"), f"size from witness {witness.name}")
 
 
-def _refusal(witness: IndependentWitness, answer: Answer) -> KeyquorumError:
+def _refusal(witness: IndependentWitness, answer: HttpAnswer) -> KeyquorumError:
     said = answer.body[:200].decode("latin-1").strip()
     if answer.status == 422:
         return RefusedError(

@@ -14,7 +14,7 @@ from keyquorum_runtime.waiting import set_within
 _ROUND_SECONDS = 5.0
 
 
-class Round:
+class CosigningRound:
     """One request to all custodians to cosign, and their answers."""
 
     def __init__(self, expected: Iterable[str], elsewhere: Callable[[str, int], None]) -> None:

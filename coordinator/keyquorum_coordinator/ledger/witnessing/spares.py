@@ -15,7 +15,7 @@ from typing import Final
 
 from keyquorum_coordinator.custodians.fanout import Release
 from keyquorum_coordinator.custodians.release_stream import MAX_GROUP
-from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.ledger.log import LogPosition
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 GATHER: Final = 0.25
@@ -23,11 +23,11 @@ GATHER: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class HeldRequest:
     """A request, the place of its leaf, and the release that gets its answers."""
 
     request: pb.ReleaseRequest
-    entry: Entry
+    entry: LogPosition
     release: Release
 
 
@@ -35,13 +35,13 @@ class Spares:
     """The held requests of each custodian, and when they are due."""
 
     def __init__(self) -> None:
-        self._held: dict[str, list[Held]] = {}
+        self._held: dict[str, list[HeldRequest]] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._taken_at: dict[str, float] = defaultdict(lambda: -math.inf)
         self._due: set[str] = set()
         self._some_due = asyncio.Event()
 
-    def hold(self, custodian: str, held: Held) -> None:
+    def hold(self, custodian: str, held: HeldRequest) -> None:
         waiting = self._held.setdefault(custodian, [])
         waiting.append(held)
         if held.release.troubled or len(waiting) > MAX_GROUP:
@@ -69,7 +69,7 @@ class Spares:
         due, self._due = self._due, set()
         return due
 
-    def take(self, custodian: str) -> list[Held]:
+    def take(self, custodian: str) -> list[HeldRequest]:
         """The requests for this custodian, in their order. The caller must send them."""
         if custodian not in self._held:
             return []

@@ -9,9 +9,9 @@ from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.ledger.contents import Contents
-from keyquorum_coordinator.ledger.log import Entry
+from keyquorum_coordinator.custodians.connection import CustodianLink
+from keyquorum_coordinator.ledger.contents import ChangeContents
+from keyquorum_coordinator.ledger.log import LogPosition
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, fit_one_message
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures, Cosigned, merged
@@ -59,7 +59,7 @@ class Update:
 class Updates:
     """It sends nothing. The caller holds one lock from :meth:`make` until :meth:`sent`."""
 
-    def __init__(self, sequencer: Sequencer, cosignatures: Cosignatures, contents: Contents | None) -> None:
+    def __init__(self, sequencer: Sequencer, cosignatures: Cosignatures, contents: ChangeContents | None) -> None:
         self._sequencer = sequencer
         self._cosignatures = cosignatures
         self._contents = contents
@@ -70,15 +70,15 @@ class Updates:
         self.kept_back: SignedCheckpoint | None = None
         """The note of a hurried round. Releases do not bring it."""
 
-    def size_at(self, link: Link) -> int:
+    def size_at(self, link: CustodianLink) -> int:
         """The size of the largest checkpoint that this custodian has."""
         return self._place(link).size
 
-    def start_from(self, link: Link, size: int) -> None:
+    def start_from(self, link: CustodianLink, size: int) -> None:
         """Forget what was sent, because the custodian reports this size."""
         self._places[link.id] = _Place(link.connections, size)
 
-    def has_read(self, link: Link, read: int) -> None:
+    def has_read(self, link: CustodianLink, read: int) -> None:
         """The next update brings the leaves from there on."""
         place = self._place(link)
         place.read = read if read < place.size else None
@@ -88,20 +88,20 @@ class Updates:
         for place in self._places.values():
             place.heard.clear()
 
-    async def target(self, entry: Entry, links: Iterable[Link]) -> SignedCheckpoint:
+    async def target(self, entry: LogPosition, links: Iterable[CustodianLink]) -> SignedCheckpoint:
         """The checkpoint to show: the leaf's own one, unless a custodian has already received a later one instead."""
         size = entry.checkpoint.checkpoint.size
         if size >= self._newest or all(size > place.size or size in place.sent for place in map(self._place, links)):
             return entry.checkpoint
         return await self._sequencer.reach(self._newest)
 
-    def _place(self, link: Link) -> _Place:
+    def _place(self, link: CustodianLink) -> _Place:
         place = self._places.get(link.id)
         if place is None or place.connection != link.connections:
             place = self._places[link.id] = _Place(link.connections, link.ledger_size)
         return place
 
-    async def for_release(self, target: SignedCheckpoint, links: Iterable[Link]) -> dict[str, Update]:
+    async def for_release(self, target: SignedCheckpoint, links: Iterable[CustodianLink]) -> dict[str, Update]:
         """The update of each custodian for a release. Most are at the same place, and get the same bytes."""
         updates: dict[str, Update] = {}
         made: dict[tuple[object, ...], Update] = {}
@@ -116,7 +116,13 @@ class Updates:
         return updates
 
     async def make(
-        self, link: Link, target: SignedCheckpoint, *, cosign: bool = False, beside: bool = False, always: bool = False
+        self,
+        link: CustodianLink,
+        target: SignedCheckpoint,
+        *,
+        cosign: bool = False,
+        beside: bool = False,
+        always: bool = False,
     ) -> Update:
         """The update that this custodian needs to reach ``target``.
 
@@ -147,7 +153,7 @@ class Updates:
             cosign=cosign,
         )
         if has_leaves:
-            has_leaves = await self._add_leaves(update, first, size)
+            has_leaves = await self._add_entries(update, first, size)
         if news and vouched is not None:
             update.cosigned = note
             update.cosigned_proof.extend(await self._sequencer.consistency(vouched.checkpoint.size, size))
@@ -157,7 +163,7 @@ class Updates:
         heard = {**heard, **{each.name: each.time for each in others}}
         return Update(pb.ReleaseRequest(update=update).SerializeToString(), size, note, heard, has_leaves)
 
-    async def _add_leaves(self, update: pb.CheckpointUpdate, first: int, size: int) -> bool:
+    async def _add_entries(self, update: pb.CheckpointUpdate, first: int, size: int) -> bool:
         """Returns False if the leaves are too large. The custodian then catches up with copies."""
         if self._tail[0] != (first, size):  # custodians usually need the same ones
             leaves = await self._sequencer.leaves(first, size)
@@ -187,7 +193,7 @@ class Updates:
             if each.time - heard.get(name, 0) >= _VOUCH_AGAIN
         ]
 
-    def sent(self, link: Link, update: Update) -> None:
+    def sent(self, link: CustodianLink, update: Update) -> None:
         """Note what the custodian has with this update."""
         place = self._place(link)
         if update.data:

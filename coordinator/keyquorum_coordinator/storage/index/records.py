@@ -2,7 +2,7 @@
 
 Invariants:
 
-- A caller hears of success only after :meth:`Records.save`. So what was acknowledged outlasts the database.
+- A caller hears of success only after :meth:`RecordWriter.save`. So what was acknowledged outlasts the database.
 - The database knows a record's name before the store has it. So a name that it does not know is from its lost future.
 - No record is written before the database has caught up with the store and has a generation. So a later record has a
   higher number.
@@ -23,12 +23,12 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index.generations import GENERATION
 from keyquorum_coordinator.storage.index.tables import RecordRow
-from keyquorum_coordinator.storage.index.things import KINDS, Kind, Thing, rows_of
+from keyquorum_coordinator.storage.index.things import KINDS, DurableKind, Thing, rows_of
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_coordinator.storage.plain import Statements, within
+from keyquorum_coordinator.storage.plain import SqlTransaction, within
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_runtime.blocks.records import Record, RecordName
+from keyquorum_runtime.blocks.records import RecordName, StoreRecord
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
@@ -59,7 +59,7 @@ def newest_number(session: Session, thing: Thing) -> int:
     return int(versions[-1][0]) if versions else 0
 
 
-class Records:
+class RecordWriter:
     """Methods raise :class:`UnavailableError` (``STORAGE``)."""
 
     def __init__(self, database: Database, objects: ObjectStorage, cluster_id: str) -> None:
@@ -77,12 +77,12 @@ class Records:
     def is_current(self) -> bool:
         return self.caught_up == self._database.server
 
-    async def save(self, kind: Kind, own_id: str) -> None:
+    async def save(self, kind: DurableKind, own_id: str) -> None:
         """Return when the store has all changes of this thing that were committed before the call."""
         await self._save(Thing(kind, own_id), is_asked=True)
         self._waking.set()
 
-    async def save_if_changed(self, kind: Kind, own_id: str) -> None:
+    async def save_if_changed(self, kind: DurableKind, own_id: str) -> None:
         """As :meth:`save`, and cheaper if there is usually nothing to do."""
         thing = Thing(kind, own_id)
         if self._lacks(thing, await self._database.read_plain(partial(_versions, thing))):
@@ -131,7 +131,7 @@ class Records:
 
     def _take(
         self, thing: Thing, is_asked: bool, is_lost: bool, session: Session
-    ) -> tuple[RecordName | None, Record | None]:
+    ) -> tuple[RecordName | None, StoreRecord | None]:
         """Number the thing's changes. Returns the name of its newest record, and the record unless the store has it."""
         database = within(session)
         if not self.is_current:
@@ -146,7 +146,7 @@ class Records:
             return None, None
         name = RecordName(versions[-1][0], thing.kind.name, thing.id)
         is_due = is_lost or self._lacks(thing, versions)
-        return name, Record(self.cluster_id, rows_of(session, thing)) if is_due else None
+        return name, StoreRecord(self.cluster_id, rows_of(session, thing)) if is_due else None
 
     def _lacks(self, thing: Thing, versions: Sequence[tuple[int, bool]]) -> bool:
         """Whether the store may lack the thing's present state."""
@@ -157,7 +157,7 @@ class Records:
         return has_changed or not (is_settled or RecordName(number, thing.kind.name, thing.id) in self._written)
 
 
-def _versions(thing: Thing, database: Statements) -> Sequence[tuple[int, bool]]:
+def _versions(thing: Thing, database: SqlTransaction) -> Sequence[tuple[int, bool]]:
     return database.execute(_VERSIONS, (thing.kind.name, thing.id)).fetchall()
 
 

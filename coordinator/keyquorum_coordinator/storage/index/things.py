@@ -41,9 +41,9 @@ from keyquorum_coordinator.storage.database import (
     RosterRow,
     TelemetryRow,
 )
-from keyquorum_coordinator.storage.plain import Statements, within
-from keyquorum_coordinator.storage.rank_tables import SeatRow
-from keyquorum_coordinator.storage.review_tables import HeldRow, MailboxRow, RequestRow
+from keyquorum_coordinator.storage.plain import SqlTransaction, within
+from keyquorum_coordinator.storage.rank_tables import RankRow
+from keyquorum_coordinator.storage.review_tables import GrantRequestRow, HeldRow, MailboxRow
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.errors import MalformedError, Reason
@@ -56,7 +56,7 @@ _COUNTER: Final = TelemetryRow.__table__.c.number
 
 
 @dataclass(frozen=True)
-class Kind:
+class DurableKind:
     """``key`` is the column that has a thing's id in each of its tables. The first table has one row for the thing,
     and each other one refers only to tables before it."""
 
@@ -74,19 +74,19 @@ class Kind:
 
 
 class Thing(NamedTuple):
-    kind: Kind
+    kind: DurableKind
     id: str
 
 
-CHANGE: Final = Kind("change", "content_sha256", (ChangeRow,))
-ROSTER: Final = Kind("roster", "digest", (RosterRow,))
-POLICY: Final = Kind("policy", "kind", (BulletinRow,))
+CHANGE: Final = DurableKind("change", "content_sha256", (ChangeRow,))
+ROSTER: Final = DurableKind("roster", "digest", (RosterRow,))
+POLICY: Final = DurableKind("policy", "kind", (BulletinRow,))
 """The coordinator's own policy, or a list that it reads. The revocations in the same table come from the ledger."""
-EPOCH: Final = Kind("epoch", "ceremony_id", (KeyRow,))
-DATA_SET: Final = Kind("data-set", "digest", (DataSetRow, ServiceHeaderRow))
-GRANT: Final = Kind("grant", "grant_id", (GrantRow,))
-SERVICE: Final = Kind("service", "service_id", (ServiceRow,))
-JOB: Final = Kind(
+EPOCH: Final = DurableKind("epoch", "ceremony_id", (KeyRow,))
+DATA_SET: Final = DurableKind("data-set", "digest", (DataSetRow, ServiceHeaderRow))
+GRANT: Final = DurableKind("grant", "grant_id", (GrantRow,))
+SERVICE: Final = DurableKind("service", "service_id", (ServiceRow,))
+JOB: Final = DurableKind(
     "job",
     "job_id",
     (
@@ -96,20 +96,20 @@ JOB: Final = Kind(
         ArtifactPartRow,
         ReleaseRow,
         ReceiptRow,
-        SeatRow,
+        RankRow,
         HeldRow,
         TelemetryRow,
         LogPieceRow,
     ),
 )
-MAILBOX: Final = Kind("mailbox", "owner", (MailboxRow,))
-REQUEST: Final = Kind("request", "request_id", (RequestRow,))
+MAILBOX: Final = DurableKind("mailbox", "owner", (MailboxRow,))
+REQUEST: Final = DurableKind("request", "request_id", (GrantRequestRow,))
 KINDS: Final = {
     each.name: each for each in (CHANGE, ROSTER, POLICY, EPOCH, DATA_SET, GRANT, SERVICE, JOB, MAILBOX, REQUEST)
 }
 
 
-def changed(transaction: Session | Statements, kind: Kind, own_id: str) -> None:
+def changed(transaction: Session | SqlTransaction, kind: DurableKind, own_id: str) -> None:
     """Note that the thing needs a new record."""
     database = within(transaction) if isinstance(transaction, Session) else transaction
     database.execute(_CHANGED, (kind.name, own_id, False))
@@ -151,7 +151,7 @@ def replace_rows(session: Session, thing: Thing, tables: Tables) -> None:
             session.execute(insert(table), tables[name])
 
 
-def delete_all(session: Session, kind: Kind, *where: ColumnElement[bool] | Mapped[bool]) -> None:
+def delete_all(session: Session, kind: DurableKind, *where: ColumnElement[bool] | Mapped[bool]) -> None:
     """Delete the things whose first row fits, and note that they have changed."""
     for own_id in session.scalars(select(kind.main.c[kind.key]).where(*where)).all():
         delete_rows(session, Thing(kind, own_id))

@@ -20,8 +20,8 @@ from obstore.store import AzureStore
 from keyquorum_coordinator.storage.versions.bucket import (
     VALIDITY,
     Bucket,
+    ObjectVersion,
     Page,
-    Version,
     delete_each,
     encode_query,
     invalid_listing,
@@ -48,7 +48,7 @@ class AzureBucket(Bucket):
         listing = {"restype": "container", "comp": "list", "include": "versions"}
         return parse_blobs(self._send("GET", "", {**listing, **query}))
 
-    def _delete(self, versions: Sequence[Version]) -> None:
+    def _delete(self, versions: Sequence[ObjectVersion]) -> None:
         delete_each(lambda old: self._send("DELETE", f"/{quote(old.path)}", {"versionid": old.id}), versions)
 
     @cached_property
@@ -84,6 +84,6 @@ def parse_blobs(answer: bytes) -> Page:
             raise invalid_listing()
         # A blob from before versioning has no id until it is replaced or deleted.
         is_current = not version_id or blob.findtext("IsCurrentVersion") == "true"
-        versions.append(Version(path, version_id or "null", is_current))
+        versions.append(ObjectVersion(path, version_id or "null", is_current))
     marker = root.findtext("NextMarker")
     return Page(versions, {"marker": marker} if marker else {})

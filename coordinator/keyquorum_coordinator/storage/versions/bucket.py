@@ -23,7 +23,7 @@ _PARALLEL: Final = 8
 _authorities = cache(trusting)
 
 
-class Version(NamedTuple):
+class ObjectVersion(NamedTuple):
     """A version with content. S3's delete markers are not listed."""
 
     path: str
@@ -33,7 +33,7 @@ class Version(NamedTuple):
 
 
 class Page(NamedTuple):
-    versions: list[Version]
+    versions: list[ObjectVersion]
     following: dict[str, str]
     """The query parameters for the next page. Empty on the last one."""
 
@@ -51,7 +51,7 @@ class Bucket(ABC):
     def __init__(self, prefix: str | None) -> None:
         self._prefix = f"{prefix}/" if prefix else ""
 
-    def listed(self, prefix: str) -> Iterator[Version]:
+    def listed(self, prefix: str) -> Iterator[ObjectVersion]:
         """The versions of all objects whose paths start with ``prefix``, in the order of their paths."""
         start = self._prefix + prefix
         position: dict[str, str] = {}
@@ -69,7 +69,7 @@ class Bucket(ABC):
                 raise OSError("the store repeats a page of its versions")
             position = page.following
 
-    def delete(self, versions: Sequence[Version]) -> None:
+    def delete(self, versions: Sequence[ObjectVersion]) -> None:
         """Delete those that the store allows, and then raise its first refusal."""
         self._delete([version._replace(path=self._prefix + version.path) for version in versions])
 
@@ -77,10 +77,10 @@ class Bucket(ABC):
     def _page(self, query: Mapping[str, str]) -> Page: ...
 
     @abstractmethod
-    def _delete(self, versions: Sequence[Version]) -> None: ...
+    def _delete(self, versions: Sequence[ObjectVersion]) -> None: ...
 
 
-def delete_each(delete: Callable[[Version], object], versions: Sequence[Version]) -> None:
+def delete_each(delete: Callable[[ObjectVersion], object], versions: Sequence[ObjectVersion]) -> None:
     """For a service that deletes one version in each request."""
     with ThreadPoolExecutor(_PARALLEL, thread_name_prefix="old-versions") as threads:
         for deletion in [threads.submit(delete, version) for version in versions]:

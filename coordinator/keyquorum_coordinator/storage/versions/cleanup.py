@@ -25,7 +25,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 
 from keyquorum_coordinator.storage.errors import cause_of
 from keyquorum_coordinator.storage.versions.azure import AzureBucket
-from keyquorum_coordinator.storage.versions.bucket import Bucket, Version
+from keyquorum_coordinator.storage.versions.bucket import Bucket, ObjectVersion
 from keyquorum_coordinator.storage.versions.gcs import GcsBucket
 from keyquorum_coordinator.storage.versions.s3 import S3Bucket
 from keyquorum_runtime.blocks.records import RecordName
@@ -153,7 +153,7 @@ class Cleanup:
             self._remember(wanted)
             self._has_backlog = True
 
-    def _delete(self, versions: Sequence[Version]) -> None:
+    def _delete(self, versions: Sequence[ObjectVersion]) -> None:
         """Delete all that the store allows, and then raise its first refusal."""
         failure: Exception | None = None
         for is_probe, neighbours in groupby(versions, lambda version: version.path.startswith(_HEALTH)):
@@ -182,11 +182,11 @@ class Cleanup:
     def _shows_versioning(self, version_id: str | None) -> bool:
         return self._bucket.ids_show_versioning and version_id not in (None, "", "null")
 
-    def _obsolete(self) -> list[Version]:
+    def _obsolete(self) -> list[ObjectVersion]:
         """The versions that nothing needs. Also counts the deleted objects whose versions stay."""
         newest_records: dict[tuple[str, str], int] = {}
-        obsolete: list[Version] = []
-        hidden: dict[str, list[Version]] = {}
+        obsolete: list[ObjectVersion] = []
+        hidden: dict[str, list[ObjectVersion]] = {}
         for path, history in self._histories():
             old = [version for version in history if not version.is_current]
             exists = len(old) < len(history)
@@ -204,7 +204,7 @@ class Cleanup:
         self._unexplained = len(hidden)
         return obsolete
 
-    def _histories(self) -> Iterator[tuple[str, list[Version]]]:
+    def _histories(self) -> Iterator[tuple[str, list[ObjectVersion]]]:
         """Each path in the coordinator's folders, with its versions."""
         for folder in _FOLDERS:
             for path, grouped in groupby(self._bucket.listed(folder), attrgetter("path")):

@@ -13,8 +13,8 @@ from obstore.store import GCSStore
 from keyquorum_coordinator.storage.versions.bucket import (
     VALIDITY,
     Bucket,
+    ObjectVersion,
     Page,
-    Version,
     delete_each,
     encode_query,
     send,
@@ -37,7 +37,7 @@ class GcsBucket(Bucket):
     def _page(self, query: Mapping[str, str]) -> Page:
         return parse_page(self._send("GET", "", {"versions": "true", **query}), _GCS)
 
-    def _delete(self, versions: Sequence[Version]) -> None:
+    def _delete(self, versions: Sequence[ObjectVersion]) -> None:
         delete_each(lambda old: self._send("DELETE", f"/{quote(old.path)}", {"generation": old.id}), versions)
 
     @cached_property

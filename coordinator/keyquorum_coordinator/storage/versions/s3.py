@@ -18,8 +18,8 @@ from obstore.store import S3Store
 from keyquorum_coordinator.storage.versions.bucket import (
     VALIDITY,
     Bucket,
+    ObjectVersion,
     Page,
-    Version,
     encode_query,
     invalid_listing,
     parse_refusal,
@@ -55,7 +55,7 @@ class S3Bucket(Bucket):
         url = obstore.sign(self._signer({"versions": "", **query}), "GET", "unused", VALIDITY)
         return parse_page(send("GET", urldefrag(url).url))
 
-    def _delete(self, versions: Sequence[Version]) -> None:
+    def _delete(self, versions: Sequence[ObjectVersion]) -> None:
         order = ElementTree.Element("Delete")
         ElementTree.SubElement(order, "Quiet").text = "true"
         for version in versions:
@@ -92,7 +92,7 @@ def parse_page(answer: bytes, dialect: Dialect = _S3) -> Page:
         # A deletion without a version id would hit the current object.
         if not path or not version_id or latest not in ("true", "false"):
             raise invalid_listing()
-        versions.append(Version(path, version_id, latest == "true"))
+        versions.append(ObjectVersion(path, version_id, latest == "true"))
     if root.findtext("{*}IsTruncated", "").lower() != "true":
         return Page(versions, {})
     following = {name: value for name, tag in dialect.markers.items() if (value := root.findtext(f"{{*}}{tag}"))}

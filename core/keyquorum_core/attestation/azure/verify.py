@@ -17,13 +17,13 @@ from __future__ import annotations
 from keyquorum_core.attestation.azure.evidence import AzureEvidence
 from keyquorum_core.attestation.azure.hcl import AZ_SNP, HclReport
 from keyquorum_core.attestation.boot_pcrs import check_boot_pcrs
-from keyquorum_core.attestation.findings import Finding, finding, require, under
+from keyquorum_core.attestation.findings import AppraisalFinding, finding, require, under
 from keyquorum_core.attestation.sev_snp.report import parse_report
 from keyquorum_core.attestation.tdx.quote import parse_quote
 from keyquorum_core.attestation.tpm2 import appraisal
 from keyquorum_core.attestation.tpm2.event_log import check_event_log
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
-from keyquorum_core.attestation.tpm2.verify import VerifiedQuote, qualifying_data, verify_parsed
+from keyquorum_core.attestation.tpm2.verify import VerifiedTpmQuote, qualifying_data, verify_parsed
 from keyquorum_core.errors import Reason
 
 _FIRMWARE_PCRS = 8  # the operating system extends higher PCRs without writing to the firmware's log
@@ -69,7 +69,7 @@ def check_claims(kind: str, hcl: HclReport, report: bytes) -> None:
     require([_equal("claims", message, hcl.report_data, signed), own])
 
 
-def verify_vtpm(evidence: AzureEvidence) -> VerifiedQuote:
+def verify_vtpm(evidence: AzureEvidence) -> VerifiedTpmQuote:
     """Checks 1 to 3. Raises :class:`MalformedError` and :class:`RefusedError`."""
     check_claims(evidence.type, evidence.hcl, evidence.report)
     quote = verify_parsed(evidence.quote)
@@ -80,15 +80,15 @@ def verify_vtpm(evidence: AzureEvidence) -> VerifiedQuote:
 
 
 def evaluate(
-    quote: VerifiedQuote, reference: Tpm2ReferenceValues, now: int
-) -> tuple[list[Finding], appraisal.AppraisedTpm]:
+    quote: VerifiedTpmQuote, reference: Tpm2ReferenceValues, now: int
+) -> tuple[list[AppraisalFinding], appraisal.AppraisedTpm]:
     """Check 4."""
     listed = {index: value for index, value in quote.pcrs.items() if index in reference.pcrs}
     findings, appraised = appraisal.evaluate(quote._replace(pcrs=listed), reference, now=now)
     return under("vtpm", [check_boot_pcrs(reference.pcrs), *findings]), appraised
 
 
-def check_binding(hcl: HclReport, quote: VerifiedQuote, expected: bytes) -> list[Finding]:
+def check_binding(hcl: HclReport, quote: VerifiedTpmQuote, expected: bytes) -> list[AppraisalFinding]:
     """Check 5. ``expected`` are 64 bytes."""
     return [
         appraisal.check_binding(quote, qualifying_data(expected)),
@@ -98,5 +98,5 @@ def check_binding(hcl: HclReport, quote: VerifiedQuote, expected: bytes) -> list
     ]
 
 
-def _equal(field: str, message: str, expected: bytes, actual: bytes) -> Finding:
+def _equal(field: str, message: str, expected: bytes, actual: bytes) -> AppraisalFinding:
     return finding(expected == actual, field, Reason.BINDING, message, expected=expected.hex(), actual=actual.hex())

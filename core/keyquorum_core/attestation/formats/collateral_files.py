@@ -46,7 +46,7 @@ _IN_XML: Final = re.compile(rb"X509Certificate>([A-Za-z0-9+/=\s]{64,})</")
 
 
 @dataclass(frozen=True, slots=True)
-class Span:
+class ValidityPeriod:
     """When a file is valid, in unix seconds. ``what`` names it in sentences."""
 
     kind: str
@@ -54,7 +54,7 @@ class Span:
     issued_at: int
     expires_at: int
 
-    def within(self, max_ages: Mapping[str, int]) -> Span:
+    def within(self, max_ages: Mapping[str, int]) -> ValidityPeriod:
         """The span as shortened by the reference values' limits, in seconds by kind."""
         end = self.issued_at + max_ages.get(self.kind, self.expires_at)
         return replace(self, expires_at=min(self.expires_at, end))
@@ -75,7 +75,7 @@ class CollateralFiles(Protocol):
     def files(self) -> Mapping[str, bytes]: ...
 
     @property
-    def spans(self) -> Mapping[str, Span]: ...
+    def spans(self) -> Mapping[str, ValidityPeriod]: ...
 
     def current(self, now: int) -> dict[str, bytes]:
         """The files that are in date."""
@@ -113,7 +113,7 @@ def json_in(data: bytes) -> Fields:
     return Fields(loads(data, "collateral"), "collateral")
 
 
-def span_of(name: str, data: bytes) -> Span:
+def span_of(name: str, data: bytes) -> ValidityPeriod:
     """Raises :class:`MalformedError` for an unknown name or an unreadable file."""
     check(NAME, name, "name of a collateral file")
     kind = kind_of(name)
@@ -121,7 +121,7 @@ def span_of(name: str, data: bytes) -> Span:
         start, end = _dates(kind, data)
         issued = max(0, int(start.timestamp()))
         until = issued + 3600 if end is None else max(0, int(end.timestamp()))
-        return Span(kind, _KINDS[kind], issued, until).within({"nvidia-ocsp": MAX_OCSP_AGE})
+        return ValidityPeriod(kind, _KINDS[kind], issued, until).within({"nvidia-ocsp": MAX_OCSP_AGE})
 
 
 def _dates(kind: str, data: bytes) -> tuple[datetime, datetime | None]:

@@ -27,7 +27,7 @@ Key = rsa.RSAPublicKey | ec.EllipticCurvePublicKey
 
 
 @dataclass(frozen=True, slots=True)
-class Token:
+class WebToken:
     """A parsed token. It is not verified."""
 
     algorithm: str
@@ -36,7 +36,7 @@ class Token:
     signature: bytes = field(repr=False)
 
     @classmethod
-    def parse(cls, text: str, what: str = "the token of an attestation service") -> Token:
+    def parse(cls, text: str, what: str = "the token of an attestation service") -> WebToken:
         """Read the compact form. Raises :class:`MalformedError`."""
         if len(text) <= MAX_TOKEN and text.count(".") == 2:
             head, payload, signature = (decode(each, what) for each in text.split("."))

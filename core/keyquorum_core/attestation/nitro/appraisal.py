@@ -26,7 +26,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from keyquorum_core.attestation.boot_pcrs import check_boot_pcrs
-from keyquorum_core.attestation.findings import Finding, finding, require, root_finding
+from keyquorum_core.attestation.findings import AppraisalFinding, finding, require, root_finding
 from keyquorum_core.attestation.nitro.reference import REQUIRED_PCRS, NitroImage, NitroReferenceValues
 from keyquorum_core.attestation.nitro.verify import VerifiedDocument
 from keyquorum_core.attestation.roles import Roles, common_roles
@@ -71,7 +71,7 @@ def appraise(
 
 def evaluate(
     verified: VerifiedDocument, reference: NitroReferenceValues, *, now: int
-) -> tuple[list[Finding], AppraisedDocument]:
+) -> tuple[list[AppraisalFinding], AppraisedDocument]:
     """Make all checks except check 7, which needs the worker's keys and challenge."""
     document = verified.document
     allowed = reference.development_roots if verified.development else reference.roots
@@ -115,7 +115,7 @@ def evaluate(
     return findings, AppraisedDocument("" if image is None else image.name, document.instance_id, min(ends), roles)
 
 
-def check_debug(verified: VerifiedDocument) -> Finding:
+def check_debug(verified: VerifiedDocument) -> AppraisalFinding:
     """Check 1."""
     zero = next((index for index in REQUIRED_PCRS if not any(verified.document.pcrs[index])), None)
     return finding(
@@ -128,7 +128,7 @@ def check_debug(verified: VerifiedDocument) -> Finding:
     )
 
 
-def check_can_bind(verified: VerifiedDocument) -> Iterator[Finding]:
+def check_can_bind(verified: VerifiedDocument) -> Iterator[AppraisalFinding]:
     """Check 2."""
     for name, value in (("public_key", verified.document.public_key), ("nonce", verified.document.nonce)):
         yield finding(
@@ -141,7 +141,7 @@ def check_can_bind(verified: VerifiedDocument) -> Iterator[Finding]:
         )
 
 
-def check_report_data(verified: VerifiedDocument, expected: bytes) -> Finding:
+def check_report_data(verified: VerifiedDocument, expected: bytes) -> AppraisalFinding:
     """The first half of check 7. ``expected`` are 64 bytes."""
     actual = verified.document.public_key or b""
     return finding(
@@ -154,7 +154,7 @@ def check_report_data(verified: VerifiedDocument, expected: bytes) -> Finding:
     )
 
 
-def check_challenge(verified: VerifiedDocument, challenge: bytes) -> Finding:
+def check_challenge(verified: VerifiedDocument, challenge: bytes) -> AppraisalFinding:
     """The second half of check 7. ``challenge`` are 32 bytes."""
     actual = verified.document.nonce or b""
     return finding(
@@ -169,9 +169,9 @@ def check_challenge(verified: VerifiedDocument, challenge: bytes) -> Finding:
 
 def _image(
     verified: VerifiedDocument, reference: NitroReferenceValues, now: int
-) -> tuple[NitroImage | None, list[Finding]]:
+) -> tuple[NitroImage | None, list[AppraisalFinding]]:
     """Check 5. Returns the image that matches best, with its findings."""
-    best: tuple[int, NitroImage, list[Finding]] | None = None
+    best: tuple[int, NitroImage, list[AppraisalFinding]] | None = None
     for image in reference.images:
         findings = list(_compare(verified, image, now))
         wrong = sum(not each.ok for each in findings)
@@ -182,7 +182,7 @@ def _image(
     return None, [finding(False, "image", Reason.MEASUREMENT, "no image is listed", expected="an image", actual="none")]
 
 
-def _compare(verified: VerifiedDocument, image: NitroImage, now: int) -> Iterator[Finding]:
+def _compare(verified: VerifiedDocument, image: NitroImage, now: int) -> Iterator[AppraisalFinding]:
     if verified.document.tpm:
         yield check_boot_pcrs(image.pcrs)
     for index, value in sorted(image.pcrs.items()):

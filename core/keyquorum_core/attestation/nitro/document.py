@@ -50,7 +50,7 @@ _MEMBERS = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Document:
+class NitroDocument:
     """A parsed document. It is not verified."""
 
     module_id: str
@@ -99,7 +99,7 @@ class Document:
         return b"\x84\x6aSignature1\x44" + _PROTECTED_ES384 + b"\x40" + header + self.payload
 
 
-def parse_document(data: bytes) -> Document:
+def parse_document(data: bytes) -> NitroDocument:
     """Parse exactly one document. Raises :class:`MalformedError` ``MALFORMED``."""
     cose = loads(data, "Nitro document", max_bytes=MAX_DOCUMENT_BYTES, max_depth=3)
     if isinstance(cose, Tagged) and cose.tag == _COSE_SIGN1:
@@ -130,7 +130,7 @@ def parse_document(data: bytes) -> Document:
     bundle = members["cabundle"]
     if not isinstance(bundle, list) or not 1 <= len(bundle) <= _MAX_CHAIN:
         raise _malformed("wrong cabundle", f"1 … {_MAX_CHAIN} certificates", type(bundle).__name__)
-    return Document(
+    return NitroDocument(
         module_id=module_id,
         timestamp_ms=timestamp,
         pcrs=_pcrs(members[pcrs]),

@@ -33,7 +33,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import SignatureAlgorithmOID
 
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
-from keyquorum_core.attestation.nitro.document import Document, parse_document
+from keyquorum_core.attestation.nitro.document import NitroDocument, parse_document
 from keyquorum_core.attestation.roots import AWS_NITRO_ROOTS
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -49,7 +49,7 @@ _SCALAR_BYTES = 48
 class VerifiedDocument:
     """A genuine document, with the facts from its certificates."""
 
-    document: Document
+    document: NitroDocument
     root: str
     """SHA-256 of the root's SubjectPublicKeyInfo, hex."""
     development: bool

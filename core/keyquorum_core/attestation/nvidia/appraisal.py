@@ -35,10 +35,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, attempt, finding, require, root_finding, under
-from keyquorum_core.attestation.nvidia.certificates import Certificate, Device
+from keyquorum_core.attestation.findings import AppraisalFinding, attempt, finding, require, root_finding, under
+from keyquorum_core.attestation.nvidia.certificates import CertifiedDevice, NvidiaCertificate
 from keyquorum_core.attestation.nvidia.evidence import PRODUCTION, GpuEvidence, NvidiaSettings
-from keyquorum_core.attestation.nvidia.ocsp import Revocation, looks_like_ocsp, require_responses, verify_revocation
+from keyquorum_core.attestation.nvidia.ocsp import OcspStatus, looks_like_ocsp, require_responses, verify_revocation
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues, Versions
 from keyquorum_core.attestation.nvidia.rim import Rim, looks_like_rim, verify_rim
 from keyquorum_core.attestation.nvidia.switch import (
@@ -134,15 +134,15 @@ def evaluate(
     *,
     now: int,
     switches: Sequence[VerifiedSwitch] = (),
-) -> tuple[list[Finding], AppraisedGpus]:
+) -> tuple[list[AppraisalFinding], AppraisedGpus]:
     """Checks 7 to 13 on genuine reports and RIMs. ``responses`` are OCSP responses that are not verified yet."""
     devices = {f"gpu {number}": each.device for number, each in enumerate(gpus)}
     devices |= {f"switch {number}": each.device for number, each in enumerate(switches)}
     chains = [*(each.chain for each in devices.values()), *(each.chain for each in rims)]
     ends = [each.not_after for chain in chains for each in chain]
     starts = [each.not_before for chain in chains for each in chain]
-    findings: list[Finding] = []
-    known: list[Revocation] = []
+    findings: list[AppraisalFinding] = []
+    known: list[OcspStatus] = []
 
     def check_revocation() -> str:
         revocation = verify_revocation(responses, chains, now=now, max_age=reference.max_revocation_age)
@@ -194,7 +194,7 @@ def evaluate(
     )
 
 
-def check_settings(settings: NvidiaSettings, *, with_switches: bool = False) -> Iterator[Finding]:
+def check_settings(settings: NvidiaSettings, *, with_switches: bool = False) -> Iterator[AppraisalFinding]:
     """Check 2. In protected PCIe mode, the driver reports confidential computing as off."""
     protected = settings.multi_gpu == "protected-pcie"
     yield finding(
@@ -223,7 +223,9 @@ def check_settings(settings: NvidiaSettings, *, with_switches: bool = False) -> 
     )
 
 
-def _roots(devices: Mapping[str, Device], rims: Sequence[Rim], reference: NvidiaReferenceValues) -> Iterator[Finding]:
+def _roots(
+    devices: Mapping[str, CertifiedDevice], rims: Sequence[Rim], reference: NvidiaReferenceValues
+) -> Iterator[AppraisalFinding]:
     """Check 8."""
     for field, root, ours, theirs in (
         *((f"{name}.root", each.root, reference.roots, NVIDIA_DEVICE_ROOTS) for name, each in devices.items()),
@@ -241,7 +243,7 @@ def _gpu(
     now: int,
     ends: list[int],
     with_switches: bool,
-) -> tuple[list[Finding], GoldenMatch]:
+) -> tuple[list[AppraisalFinding], GoldenMatch]:
     """Checks 9 to 12 for one GPU. Adds the ends of needed grace periods to ``ends``."""
     report = gpu.report
 
@@ -289,7 +291,7 @@ def _gpu(
     return findings, match
 
 
-def _version(field: str, what: str, actual: str, allowed: Versions, now: int, ends: list[int]) -> Finding:
+def _version(field: str, what: str, actual: str, allowed: Versions, now: int, ends: list[int]) -> AppraisalFinding:
     end = allowed.get(actual)
     ok = actual in allowed and (end is None or now <= end)
     if ok and end is not None:
@@ -310,7 +312,7 @@ def _version(field: str, what: str, actual: str, allowed: Versions, now: int, en
     )
 
 
-def _revocable(devices: Iterable[Device], rims: Sequence[Rim]) -> list[Certificate]:
+def _revocable(devices: Iterable[CertifiedDevice], rims: Sequence[Rim]) -> list[NvidiaCertificate]:
     """The certificates for which NVIDIA provides OCSP responses. These are all except the roots and the firmware's
     certificates, which the GPUs issue themselves."""
     return [

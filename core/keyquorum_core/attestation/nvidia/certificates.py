@@ -63,7 +63,7 @@ _DEBUG_FLAG = 0x10  # bit 3 of OperationalFlags, where bit 0 is the highest bit
 
 
 @dataclass(frozen=True, slots=True)
-class Certificate:
+class NvidiaCertificate:
     """The data from one certificate that the checks need."""
 
     x509: x509.Certificate
@@ -92,7 +92,7 @@ class Certificate:
 
 
 @dataclass(frozen=True, slots=True)
-class Device:
+class CertifiedDevice:
     """The facts from a verified chain about a GPU, and about the firmware whose key signs its reports."""
 
     chip: str
@@ -111,7 +111,7 @@ class Device:
     """SHA-256 of the root's SubjectPublicKeyInfo, hex."""
     development: bool
     """The root is not NVIDIA's."""
-    chain: tuple[Certificate, ...]
+    chain: tuple[NvidiaCertificate, ...]
     """From the firmware's certificate to the root."""
 
     @property
@@ -120,7 +120,7 @@ class Device:
         return self.serial[-16:]
 
 
-def check_validity(chain: Sequence[Certificate], now: int) -> None:
+def check_validity(chain: Sequence[NvidiaCertificate], now: int) -> None:
     """Raises :class:`RefusedError` ``NOT_YET_VALID`` or ``EXPIRED``, which names the certificate."""
     for each in chain:
         if now < each.not_before:
@@ -155,7 +155,7 @@ def read_certificates(files: Sequence[bytes]) -> tuple[bytes, ...]:
 
 def verify_chain(
     ders: tuple[bytes, ...], pinned_roots: Collection[str], *, what: str, sizes: range
-) -> tuple[Certificate, ...]:
+) -> tuple[NvidiaCertificate, ...]:
     """Make checks 1 to 6 on a chain that ends with the root. Only successful results are cached.
 
     ``what`` names the chain in errors, and ``sizes`` are the possible numbers of certificates. ``pinned_roots`` are
@@ -173,7 +173,7 @@ def claimed_serial(ders: tuple[bytes, ...]) -> str:
     return _parse(ders[1], "device chain").serial
 
 
-def verify_device(ders: tuple[bytes, ...], pinned_roots: Collection[str]) -> Device:
+def verify_device(ders: tuple[bytes, ...], pinned_roots: Collection[str]) -> CertifiedDevice:
     """Make all checks on a GPU's chain of five certificates.
 
     Raises the errors of :func:`verify_chain`, and :class:`RefusedError` ``PROVENANCE``, ``DEBUG_ENABLED``.
@@ -184,7 +184,7 @@ def verify_device(ders: tuple[bytes, ...], pinned_roots: Collection[str]) -> Dev
 # Verifying five P-384 signatures takes milliseconds, and a GPU's chain only changes with its firmware. Here and below,
 # only chains to pinned roots are cached.
 @lru_cache(maxsize=256)
-def _verify_device(ders: tuple[bytes, ...], pinned_roots: frozenset[str]) -> Device:
+def _verify_device(ders: tuple[bytes, ...], pinned_roots: frozenset[str]) -> CertifiedDevice:
     chain = verify_chain(ders, pinned_roots, what="device chain", sizes=DEVICE_CHAIN)
     firmware, device, root = chain[0], chain[1], chain[-1]
     info = [value for oid, value in firmware.other_names if oid == DEVICE_INFO]
@@ -199,7 +199,7 @@ def _verify_device(ders: tuple[bytes, ...], pinned_roots: frozenset[str]) -> Dev
         raise _broken(
             "device certificate", f"the serial number {device.serial} in its subject", _subject_serial(device)[:80]
         )
-    return Device(
+    return CertifiedDevice(
         chip=chip,
         serial=device.serial,
         device_info=text,
@@ -213,7 +213,7 @@ def _verify_device(ders: tuple[bytes, ...], pinned_roots: frozenset[str]) -> Dev
 
 
 @lru_cache(maxsize=64)
-def _verify_chain(ders: tuple[bytes, ...], pinned_roots: frozenset[str], what: str) -> tuple[Certificate, ...]:
+def _verify_chain(ders: tuple[bytes, ...], pinned_roots: frozenset[str], what: str) -> tuple[NvidiaCertificate, ...]:
     with x509_guard(_malformed):
         chain = tuple(_parse(each, what) for each in ders)
     root = chain[-1]
@@ -249,7 +249,7 @@ def _verify_chain(ders: tuple[bytes, ...], pinned_roots: frozenset[str], what: s
     return chain
 
 
-def _parse(der: bytes, what: str) -> Certificate:
+def _parse(der: bytes, what: str) -> NvidiaCertificate:
     certificate = x509.load_der_x509_certificate(der)
     key = certificate.public_key()
     extensions = list(certificate.extensions)
@@ -285,7 +285,7 @@ def _parse(der: bytes, what: str) -> Certificate:
                 issuer_key_id = value.key_identifier or b""
             elif isinstance(value, x509.SubjectAlternativeName):
                 other_names = tuple((x.type_id.dotted_string, x.value) for x in value if isinstance(x, x509.OtherName))
-    return Certificate(
+    return NvidiaCertificate(
         x509=certificate,
         common_name=name,
         key=key,
@@ -304,12 +304,12 @@ def _parse(der: bytes, what: str) -> Certificate:
     )
 
 
-def _subject_serial(certificate: Certificate) -> str:
+def _subject_serial(certificate: NvidiaCertificate) -> str:
     values = certificate.x509.subject.get_attributes_for_oid(ObjectIdentifier("2.5.4.5"))
     return str(values[0].value) if len(values) == 1 else ""
 
 
-def _fwid(firmware: Certificate, device: Certificate) -> bytes:
+def _fwid(firmware: NvidiaCertificate, device: NvidiaCertificate) -> bytes:
     """Checks 8 to 10. Returns the FWID."""
     found = [oid for oid in (FWID_COMPOSITE, FWID_TCB_INFO) if oid in firmware.unknown]
     if len(found) != 1:
@@ -337,7 +337,7 @@ def _fwid(firmware: Certificate, device: Certificate) -> bytes:
     return entries[0]  # the first belongs to the firmware; NVIDIA's verifier also uses it
 
 
-def _composite(members: list[tuple[int, bytes, bytes]], device: Certificate) -> bytes:
+def _composite(members: list[tuple[int, bytes, bytes]], device: NvidiaCertificate) -> bytes:
     if [tag for tag, _, _ in members] != [_INTEGER, _SEQUENCE, _SEQUENCE] or members[0][1] != b"\x01":
         raise _no_fwid("version 1, device key and FWID", "another form")
     spki = device.key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)

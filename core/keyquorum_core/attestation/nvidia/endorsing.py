@@ -18,7 +18,7 @@ from keyquorum_core.attestation.evidence_type import (
     Endorser,
 )
 from keyquorum_core.attestation.formats.collateral_files import (
-    Span,
+    ValidityPeriod,
     certificates_in,
     span_of,
 )
@@ -80,7 +80,7 @@ def _complete(item: EvidenceItem) -> bool:
     return not all(map(looks_like_ocsp, item.endorsements))
 
 
-def _spans(item: EvidenceItem) -> list[Span]:
+def _spans(item: EvidenceItem) -> list[ValidityPeriod]:
     return [span_of("nvidia-ocsp" if looks_like_ocsp(each) else "nvidia-rim", each) for each in item.endorsements]
 
 

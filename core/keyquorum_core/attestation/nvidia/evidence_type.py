@@ -18,7 +18,7 @@ from keyquorum_core.attestation.evidence_type import (
     Case,
     Endorser,
     EvidenceType,
-    only_the_vendors_word,
+    only_asserted_by_vendor,
 )
 from keyquorum_core.attestation.findings import finding, require
 from keyquorum_core.attestation.formats.claimed_roots import any_root, decoded
@@ -111,7 +111,7 @@ class _NvidiaGpus(EvidenceType[NvidiaReferenceValues]):
                 # A revocation outlives its response. The responder's certificate can be younger than its update.
                 span = collateral.spans[name]
                 for moment in (span.issued_at, span.expires_at):
-                    with only_the_vendors_word():
+                    with only_asserted_by_vendor():
                         verify_revocation([collateral.files[name]], [chain], now=min(now, moment))
 
     def max_ages(self, section: NvidiaReferenceValues) -> dict[str, int]:

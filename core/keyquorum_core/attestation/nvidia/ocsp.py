@@ -34,7 +34,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, SignatureAlgorithmOID
 
 from keyquorum_core.attestation.formats.collateral_files import MAX_OCSP_AGE
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
-from keyquorum_core.attestation.nvidia.certificates import Certificate
+from keyquorum_core.attestation.nvidia.certificates import NvidiaCertificate
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import moment
 
@@ -47,7 +47,7 @@ _HASHES = (hashes.SHA1, hashes.SHA256, hashes.SHA384)
 
 
 @dataclass(frozen=True, slots=True)
-class Revocation:
+class OcspStatus:
     """The certificates that are not revoked according to the responses."""
 
     good: frozenset[bytes]
@@ -65,11 +65,11 @@ def looks_like_ocsp(data: bytes) -> bool:
 
 def verify_revocation(
     responses: Sequence[bytes],
-    chains: Iterable[Sequence[Certificate]],
+    chains: Iterable[Sequence[NvidiaCertificate]],
     *,
     now: int,
     max_age: int = MAX_OCSP_AGE,
-) -> Revocation:
+) -> OcspStatus:
     """Verify responses (DER) about the certificates in these chains at ``now`` (unix seconds). Each chain ends with its
     root.
 
@@ -77,7 +77,7 @@ def verify_revocation(
     """
     if len(responses) > _MAX_RESPONSES:
         raise _malformed(f"at most {_MAX_RESPONSES} responses", len(responses))
-    pairs: dict[bytes, tuple[Certificate, Certificate]] = {
+    pairs: dict[bytes, tuple[NvidiaCertificate, NvidiaCertificate]] = {
         certificate.x509.public_bytes(Encoding.DER): (certificate, issuer)
         for chain in chains
         for certificate, issuer in pairwise(chain)
@@ -99,10 +99,10 @@ def verify_revocation(
         _check_status(response, certificate)
         good.add(der)
         not_before, not_after = max(not_before, start), min(not_after, end)
-    return Revocation(frozenset(good), not_before, not_after)
+    return OcspStatus(frozenset(good), not_before, not_after)
 
 
-def require_responses(revocation: Revocation, certificates: Iterable[Certificate]) -> None:
+def require_responses(revocation: OcspStatus, certificates: Iterable[NvidiaCertificate]) -> None:
     """Raises :class:`RefusedError` ``PROVENANCE`` if a certificate has no good response."""
     for each in certificates:
         if each.x509.public_bytes(Encoding.DER) not in revocation.good:
@@ -115,7 +115,9 @@ def require_responses(revocation: Revocation, certificates: Iterable[Certificate
             )
 
 
-def _parse(data: bytes, pairs: Mapping[bytes, tuple[Certificate, Certificate]]) -> tuple[ocsp.OCSPResponse, bytes]:
+def _parse(
+    data: bytes, pairs: Mapping[bytes, tuple[NvidiaCertificate, NvidiaCertificate]]
+) -> tuple[ocsp.OCSPResponse, bytes]:
     """Checks 1 and 2."""
     if len(data) > _MAX_BYTES:
         raise _malformed(f"at most {_MAX_BYTES} bytes", f"{len(data)} bytes")
@@ -148,7 +150,7 @@ def _parse(data: bytes, pairs: Mapping[bytes, tuple[Certificate, Certificate]]) 
     )
 
 
-def _issuer_hashes(issuer: Certificate, algorithm: hashes.HashAlgorithm) -> tuple[bytes, bytes]:
+def _issuer_hashes(issuer: NvidiaCertificate, algorithm: hashes.HashAlgorithm) -> tuple[bytes, bytes]:
     """The digests of the issuer's name, and of the key bits in its SubjectPublicKeyInfo (RFC 6960 §4.1.1)."""
     digests = []
     for value in (
@@ -161,7 +163,7 @@ def _issuer_hashes(issuer: Certificate, algorithm: hashes.HashAlgorithm) -> tupl
     return digests[0], digests[1]
 
 
-def _check_signature(response: ocsp.OCSPResponse, issuer: Certificate, now: int) -> None:
+def _check_signature(response: ocsp.OCSPResponse, issuer: NvidiaCertificate, now: int) -> None:
     """Check 3."""
     refusal = RefusedError(
         Reason.SIGNATURE,
@@ -184,7 +186,9 @@ def _check_signature(response: ocsp.OCSPResponse, issuer: Certificate, now: int)
     raise refusal
 
 
-def _responder_key(responder: x509.Certificate, issuer: Certificate, now: int) -> ec.EllipticCurvePublicKey | None:
+def _responder_key(
+    responder: x509.Certificate, issuer: NvidiaCertificate, now: int
+) -> ec.EllipticCurvePublicKey | None:
     """The key of a delegated responder (RFC 6960 §4.2.2.2), or ``None`` if the certificate does not authorise it."""
     try:
         responder.verify_directly_issued_by(issuer.x509)
@@ -202,7 +206,9 @@ def _responder_key(responder: x509.Certificate, issuer: Certificate, now: int) -
     return key if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == "secp384r1" else None
 
 
-def _check_times(response: ocsp.OCSPResponse, certificate: Certificate, now: int, max_age: int) -> tuple[int, int]:
+def _check_times(
+    response: ocsp.OCSPResponse, certificate: NvidiaCertificate, now: int, max_age: int
+) -> tuple[int, int]:
     """Check 4. Returns the start and end of the time in which the response is valid."""
     start = int(response.this_update_utc.timestamp())
     next_update = response.next_update_utc
@@ -226,7 +232,7 @@ def _check_times(response: ocsp.OCSPResponse, certificate: Certificate, now: int
     return start, end
 
 
-def _check_status(response: ocsp.OCSPResponse, certificate: Certificate) -> None:
+def _check_status(response: ocsp.OCSPResponse, certificate: NvidiaCertificate) -> None:
     """Check 5."""
     status = response.certificate_status
     if status is ocsp.OCSPCertStatus.REVOKED:

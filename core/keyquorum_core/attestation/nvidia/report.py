@@ -109,7 +109,7 @@ _REQUIRED = (
 )
 
 
-class Block(NamedTuple):
+class MeasurementBlock(NamedTuple):
     """One measurement: its value, and DMTF's value type, in which bit 7 means a raw value instead of a digest."""
 
     value_type: int
@@ -131,26 +131,26 @@ class OpaqueData(NamedTuple):
 
 
 class Exchange(NamedTuple):
-    """The parts that the reports of GPUs and switches have in common. :class:`Report` describes them."""
+    """The parts that the reports of GPUs and switches have in common. :class:`GpuReport` describes them."""
 
     nonce: bytes
     response_nonce: bytes
     slot: int
-    blocks: Mapping[int, Block]
+    blocks: Mapping[int, MeasurementBlock]
     opaque: OpaqueData
     signed: bytes
     signature: tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class GpuReport:
     """A parsed attestation report. It is not verified."""
 
     nonce: bytes
     """The nonce in the request to the GPU, 32 bytes."""
     response_nonce: bytes
     slot: int
-    blocks: Mapping[int, Block]
+    blocks: Mapping[int, MeasurementBlock]
     """The measurements by index, starting with 1."""
     driver_version: str
     vbios_version: str
@@ -253,13 +253,13 @@ def pdis(data: bytes) -> frozenset[str]:
     return frozenset(data.hex(" ", PDI_BYTES).split()) - {"00" * PDI_BYTES}
 
 
-def parse_report(data: bytes) -> Report:
+def parse_report(data: bytes) -> GpuReport:
     """Parse exactly one report of a GPU, without verifying it. Raises the errors of :func:`parse_exchange`."""
     nonce, response_nonce, slot, blocks, opaque, signed, signature = parse_exchange(data)
     fields = opaque.fields
     data_version = _data_version(opaque)
     _check_gpu_fields(fields, data_version)
-    return Report(
+    return GpuReport(
         nonce=nonce,
         response_nonce=response_nonce,
         slot=slot,
@@ -305,8 +305,8 @@ class _Bytes:
         return int.from_bytes(self.take(2, what), "little")
 
 
-def _blocks(record: bytes, count: int) -> Mapping[int, Block]:
-    blocks: dict[int, Block] = {}
+def _blocks(record: bytes, count: int) -> Mapping[int, MeasurementBlock]:
+    blocks: dict[int, MeasurementBlock] = {}
     position = last = 0
     for _ in range(count):  # without _Bytes, to be faster: there are 64 blocks, and each release parses a report
         end = position + _BLOCK.size
@@ -319,7 +319,7 @@ def _blocks(record: bytes, count: int) -> Mapping[int, Block]:
             raise _malformed("wrong order of measurement blocks", "ascending indices from 1", f"{index} after {last}")
         last = index
         position = end + value_size
-        blocks[index] = Block(value_type, record[end:position])
+        blocks[index] = MeasurementBlock(value_type, record[end:position])
     if not blocks or position != len(record):
         raise _malformed(
             "wrong measurement record",

@@ -44,7 +44,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from lxml import etree
 
-from keyquorum_core.attestation.nvidia.certificates import Certificate, check_validity, verify_chain
+from keyquorum_core.attestation.nvidia.certificates import NvidiaCertificate, check_validity, verify_chain
 from keyquorum_core.attestation.roots import NVIDIA_RIM_ROOTS
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -125,7 +125,7 @@ class Rim:
     """SHA-256 of the root's SubjectPublicKeyInfo, hex."""
     development: bool
     """The root is not NVIDIA's."""
-    chain: tuple[Certificate, ...]
+    chain: tuple[NvidiaCertificate, ...]
     """From the signer's certificate to the root."""
 
 
@@ -211,7 +211,7 @@ def _parse(data: bytes) -> _Signed:
     )
 
 
-def _check_signature(signed: _Signed, chain: tuple[Certificate, ...]) -> None:
+def _check_signature(signed: _Signed, chain: tuple[NvidiaCertificate, ...]) -> None:
     """Checks 5 and 6."""
     if not hmac.compare_digest(hashlib.sha384(signed.content).digest(), signed.digest):
         raise RefusedError(
@@ -229,7 +229,7 @@ def _check_signature(signed: _Signed, chain: tuple[Certificate, ...]) -> None:
         ) from None
 
 
-def _manifest(content: bytes, sha256: str, chain: tuple[Certificate, ...]) -> Rim:
+def _manifest(content: bytes, sha256: str, chain: tuple[NvidiaCertificate, ...]) -> Rim:
     """Checks 7 and 8, on the canonical bytes that were verified."""
     root = _read(content)
     tag = _attributes(root, _ROOT_ATTRIBUTES)

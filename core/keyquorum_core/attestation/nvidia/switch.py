@@ -10,8 +10,8 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, finding
-from keyquorum_core.attestation.nvidia.certificates import Device
+from keyquorum_core.attestation.findings import AppraisalFinding, finding
+from keyquorum_core.attestation.nvidia.certificates import CertifiedDevice
 from keyquorum_core.attestation.nvidia.report import PDI_BYTES, Exchange, Field, parse_exchange, pdis
 from keyquorum_core.attestation.nvidia.rim import Rim
 from keyquorum_core.attestation.nvidia.verify import VerifiedGpu, compare_blocks, compare_svns, signer
@@ -27,7 +27,7 @@ class VerifiedSwitch:
     """A genuine report of a switch."""
 
     report: Exchange
-    device: Device
+    device: CertifiedDevice
     bios_version: str
     locked: bool
     """Whether the switch's configuration cannot be changed any more."""
@@ -81,7 +81,7 @@ def verify_switch(report: bytes, chain: Sequence[bytes], *, pinned_roots: Collec
     return VerifiedSwitch(parsed, device, version.decode(), locked, pdis(linked[: _GPUS * PDI_BYTES]))
 
 
-def check_locked(switch: VerifiedSwitch) -> Finding:
+def check_locked(switch: VerifiedSwitch) -> AppraisalFinding:
     return finding(
         switch.locked,
         "locked",
@@ -92,7 +92,7 @@ def check_locked(switch: VerifiedSwitch) -> Finding:
     )
 
 
-def compare_bios(switch: VerifiedSwitch, rims: Sequence[Rim]) -> list[Finding]:
+def compare_bios(switch: VerifiedSwitch, rims: Sequence[Rim]) -> list[AppraisalFinding]:
     """Check that one of the RIMs is for the switch's BIOS, and that the switch matches all of its golden values."""
     own = [each for each in rims if switch.is_described_by(each)]
     findings = [
@@ -111,7 +111,7 @@ def compare_bios(switch: VerifiedSwitch, rims: Sequence[Rim]) -> list[Finding]:
     return findings
 
 
-def check_links(gpus: Sequence[VerifiedGpu], switches: Sequence[VerifiedSwitch]) -> Iterator[Finding]:
+def check_links(gpus: Sequence[VerifiedGpu], switches: Sequence[VerifiedSwitch]) -> Iterator[AppraisalFinding]:
     """Check that each GPU is linked to exactly these switches, and each switch to exactly these GPUs."""
     gpu_ids, switch_ids = {each.device.pdi for each in gpus}, {each.device.pdi for each in switches}
     yield finding(

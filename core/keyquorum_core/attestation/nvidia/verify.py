@@ -24,9 +24,9 @@
     that is not lower                                                                       ``MEASUREMENT``
 
 Each VBIOS version belongs to one board, and nothing else in a RIM identifies the board. The name of a RIM in NVIDIA's
-service contains project, SKUs and version (:attr:`~keyquorum_core.attestation.nvidia.report.Report.vbios_rim_id`), but
-this name is not signed. Measurement 35, of the firmware of the NVDEC0 engine, is skipped if the report says that this
-engine is disabled. NVIDIA's verifier does the same.
+service contains project, SKUs and version (:attr:`~keyquorum_core.attestation.nvidia.report.GpuReport.vbios_rim_id`),
+but this name is not signed. Measurement 35, of the firmware of the NVDEC0 engine, is skipped if the report says that
+this engine is disabled. NVIDIA's verifier does the same.
 
 The other functions make one check each:
 
@@ -53,9 +53,14 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
-from keyquorum_core.attestation.findings import Finding, finding, require
-from keyquorum_core.attestation.nvidia.certificates import Device, check_validity, read_certificates, verify_device
-from keyquorum_core.attestation.nvidia.report import NONCE_BYTES, Block, Exchange, Report, parse_report
+from keyquorum_core.attestation.findings import AppraisalFinding, finding, require
+from keyquorum_core.attestation.nvidia.certificates import (
+    CertifiedDevice,
+    check_validity,
+    read_certificates,
+    verify_device,
+)
+from keyquorum_core.attestation.nvidia.report import NONCE_BYTES, Exchange, GpuReport, MeasurementBlock, parse_report
 from keyquorum_core.attestation.nvidia.rim import Golden, Rim
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -70,18 +75,18 @@ class VerifiedDevice(Protocol):
     """A GPU or a switch with a genuine report."""
 
     @property
-    def report(self) -> Report | Exchange: ...
+    def report(self) -> GpuReport | Exchange: ...
 
     @property
-    def device(self) -> Device: ...
+    def device(self) -> CertifiedDevice: ...
 
 
 @dataclass(frozen=True, slots=True)
 class VerifiedGpu:
     """A genuine report, with the facts from its certificate chain."""
 
-    report: Report
-    device: Device
+    report: GpuReport
+    device: CertifiedDevice
 
     @property
     def not_before(self) -> int:
@@ -171,8 +176,8 @@ def verify(report: bytes, chain: Sequence[bytes], *, pinned_roots: Collection[st
 
 
 def signer(
-    parsed: Report | Exchange, fwid: bytes, chain: Sequence[bytes], pinned_roots: Collection[str], now: int
-) -> Device:
+    parsed: GpuReport | Exchange, fwid: bytes, chain: Sequence[bytes], pinned_roots: Collection[str], now: int
+) -> CertifiedDevice:
     """Checks 2 to 5, for GPUs and switches. Returns the device that signed the report."""
     device = verify_device(read_certificates(chain), pinned_roots)
     check_validity(device.chain, now)
@@ -201,7 +206,7 @@ def check_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> GoldenMatch:
     return match
 
 
-def compare_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[list[Finding], GoldenMatch]:
+def compare_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[list[AppraisalFinding], GoldenMatch]:
     """Checks 7 to 10, with one finding for each golden value."""
     roles, findings = _roles(verified, rims)
     golden: dict[int, tuple[str, Golden]] = {}
@@ -218,7 +223,7 @@ def compare_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[list[Fin
 
 
 def compare_blocks(
-    blocks: Mapping[int, Block], golden: Mapping[int, tuple[str, Golden]], findings: list[Finding]
+    blocks: Mapping[int, MeasurementBlock], golden: Mapping[int, tuple[str, Golden]], findings: list[AppraisalFinding]
 ) -> Mapping[int, str]:
     """Check 10, for golden values with the role of their RIM. Adds to ``findings``, and returns the matches' names."""
     compared: dict[int, str] = {}
@@ -256,7 +261,7 @@ def compare_blocks(
     return MappingProxyType(compared)
 
 
-def compare_svns(svns: Mapping[int, int], rims: Iterable[Rim]) -> Iterator[Finding]:
+def compare_svns(svns: Mapping[int, int], rims: Iterable[Rim]) -> Iterator[AppraisalFinding]:
     """Check 10, for the minimums of all RIMs. A number that the report does not have meets no minimum."""
     for rim in rims:
         for number, required in rim.minimum_svns.items():
@@ -343,7 +348,7 @@ def check_distinct(gpus: Sequence[VerifiedDevice]) -> None:
                 )
 
 
-def _roles(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[dict[str, Rim], list[Finding]]:
+def _roles(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[dict[str, Rim], list[AppraisalFinding]]:
     """Checks 7 and 8. Returns the RIMs for ``driver`` and ``VBIOS``."""
     report = verified.report
     chip = " or ".join(sorted(verified.rim_products))
@@ -373,7 +378,7 @@ def _roles(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[dict[str, Rim], 
     return roles, findings
 
 
-def _mismatch(index: int, message: str, expected: str, actual: str) -> Finding:
+def _mismatch(index: int, message: str, expected: str, actual: str) -> AppraisalFinding:
     return finding(
         False,
         f"measurement.{index}",

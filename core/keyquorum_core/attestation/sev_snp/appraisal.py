@@ -26,7 +26,7 @@ import hmac
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, closest, finding, root_finding
+from keyquorum_core.attestation.findings import AppraisalFinding, closest, finding, root_finding
 from keyquorum_core.attestation.inventory import Inventory
 from keyquorum_core.attestation.roles import Roles, common_roles
 from keyquorum_core.attestation.roots import AMD_ROOTS
@@ -51,7 +51,7 @@ class AppraisedReport:
     """The roles that all matching images have."""
 
 
-def check_debug(verified: VerifiedReport) -> Finding:
+def check_debug(verified: VerifiedReport) -> AppraisalFinding:
     """Check 1."""
     return finding(
         not verified.report.debug_allowed,
@@ -63,7 +63,7 @@ def check_debug(verified: VerifiedReport) -> Finding:
     )
 
 
-def check_binding(verified: VerifiedReport, expected: bytes) -> Finding:
+def check_binding(verified: VerifiedReport, expected: bytes) -> AppraisalFinding:
     """Check 11. ``expected`` are 64 bytes."""
     return finding(
         hmac.compare_digest(verified.report.report_data, expected),
@@ -75,7 +75,7 @@ def check_binding(verified: VerifiedReport, expected: bytes) -> Finding:
     )
 
 
-def check_chip(verified: VerifiedReport, inventory: Inventory | None) -> Finding:
+def check_chip(verified: VerifiedReport, inventory: Inventory | None) -> AppraisalFinding:
     """Check 10."""
     return finding(
         not verified.report.shared_host or (inventory is not None and verified.hardware in inventory.machines),
@@ -89,7 +89,7 @@ def check_chip(verified: VerifiedReport, inventory: Inventory | None) -> Finding
 
 def evaluate(
     verified: VerifiedReport, reference: SnpReferenceValues, now: int, inventory: Inventory | None = None
-) -> tuple[list[Finding], AppraisedReport]:
+) -> tuple[list[AppraisalFinding], AppraisedReport]:
     """Checks 1 to 10 on a genuine report at ``now`` (unix seconds)."""
     report = verified.report
     ends = [verified.not_after]
@@ -128,13 +128,15 @@ def evaluate(
     return findings, AppraisedReport("" if image is None else image.name, min(ends), roles)
 
 
-def _root(verified: VerifiedReport, reference: SnpReferenceValues) -> Finding:
+def _root(verified: VerifiedReport, reference: SnpReferenceValues) -> AppraisalFinding:
     root = verified.endorsement.root
     allowed = reference.roots if root in AMD_ROOTS else reference.development_roots
     return root_finding(root, allowed)
 
 
-def _tcb(verified: VerifiedReport, reference: SnpReferenceValues, now: int, ends: list[int]) -> Iterator[Finding]:
+def _tcb(
+    verified: VerifiedReport, reference: SnpReferenceValues, now: int, ends: list[int]
+) -> Iterator[AppraisalFinding]:
     """Check 5. Adds the end of the grace period to ``ends`` if one was needed."""
     product = verified.product
     minimum = reference.minimum_tcb.get(product)
@@ -177,7 +179,7 @@ def _tcb(verified: VerifiedReport, reference: SnpReferenceValues, now: int, ends
             )
 
 
-def check_bits(verified: VerifiedReport, reference: SnpReferenceValues | None) -> Iterator[Finding]:
+def check_bits(verified: VerifiedReport, reference: SnpReferenceValues | None) -> Iterator[AppraisalFinding]:
     """Check 6. Without reference values, no bit is required, and each platform setting that has a name is allowed."""
     report = verified.report
     required = reference.platform_required if reference else 0
@@ -226,7 +228,9 @@ def check_bits(verified: VerifiedReport, reference: SnpReferenceValues | None) -
         )
 
 
-def _image(verified: VerifiedReport, reference: SnpReferenceValues, now: int) -> tuple[SnpImage | None, list[Finding]]:
+def _image(
+    verified: VerifiedReport, reference: SnpReferenceValues, now: int
+) -> tuple[SnpImage | None, list[AppraisalFinding]]:
     """Checks 7 and 8. Returns the best match among the images with this measurement."""
     report = verified.report
     images = [each for each in reference.images if hmac.compare_digest(each.measurement, report.measurement)]
@@ -245,7 +249,7 @@ def _image(verified: VerifiedReport, reference: SnpReferenceValues, now: int) ->
     ]
 
 
-def _compare(verified: VerifiedReport, image: SnpImage, now: int) -> list[Finding]:
+def _compare(verified: VerifiedReport, image: SnpImage, now: int) -> list[AppraisalFinding]:
     report = verified.report
     out = [
         finding(
@@ -287,7 +291,7 @@ def _compare(verified: VerifiedReport, image: SnpImage, now: int) -> list[Findin
     return out
 
 
-def _revocation(verified: VerifiedReport, reference: SnpReferenceValues, now: int) -> Iterator[Finding]:
+def _revocation(verified: VerifiedReport, reference: SnpReferenceValues, now: int) -> Iterator[AppraisalFinding]:
     """Check 9. For each product, AMD publishes one list. The ARK signs it, and it lists revoked ASKs."""
     lists = verified.revocation
     yield finding(

@@ -15,7 +15,7 @@ and §3).
                                                                                     ``CHAIN``
 
 The result does not depend on the time, so that verified chains can be cached. The caller must call
-:meth:`Endorsement.check_validity` for each use.
+:meth:`ChipEndorsement.check_validity` for each use.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Validity:
 
 
 @dataclass(frozen=True, slots=True)
-class Endorsement:
+class ChipEndorsement:
     """The facts from a verified chain about the key that signs reports."""
 
     signing_key: SigningKey
@@ -108,7 +108,7 @@ class Endorsement:
                 )
 
 
-def verify_endorsements(endorsements: Sequence[bytes], pinned_roots: Collection[str]) -> Endorsement:
+def verify_endorsements(endorsements: Sequence[bytes], pinned_roots: Collection[str]) -> ChipEndorsement:
     """Verify that a chain of three certificates leads to a pinned root.
 
     The certificates can be in any order, in DER or PEM. One PEM file can contain several. ``pinned_roots`` are SHA-256
@@ -146,7 +146,7 @@ class _Certificate:
 
 # Parsing and RSA take about a millisecond, and a fleet has few distinct chains. Only chains to pinned roots are cached.
 @lru_cache(maxsize=128)
-def _verify(endorsements: tuple[bytes, ...], pinned_roots: frozenset[str]) -> Endorsement:
+def _verify(endorsements: tuple[bytes, ...], pinned_roots: frozenset[str]) -> ChipEndorsement:
     vek, ask, ark = _roles(_parse(endorsements))
     root = _fingerprint(ark)
     if root not in pinned_roots:
@@ -177,7 +177,7 @@ def _verify(endorsements: tuple[bytes, ...], pinned_roots: frozenset[str]) -> En
         raise _broken("product", f"{line}, as the chain says", f"{product} in the {signing_key} certificate")
     if not isinstance(vek.key, ec.EllipticCurvePublicKey) or vek.key.curve.name != "secp384r1":
         raise _broken(signing_key, "a key on P-384", "another key")
-    return Endorsement(
+    return ChipEndorsement(
         signing_key=signing_key,
         public_key=vek.key,
         product=product,

@@ -15,7 +15,7 @@ from keyquorum_core.attestation.evidence_type import (
     unwrapped,
 )
 from keyquorum_core.attestation.formats.collateral_files import (
-    Span,
+    ValidityPeriod,
     certificates_in,
     reading,
     span_of,
@@ -60,7 +60,7 @@ def _complete(item: EvidenceItem) -> bool:
         return sum(len(certificates_in(each)) for each in files) >= 3
 
 
-def _spans(item: EvidenceItem) -> list[Span]:
+def _spans(item: EvidenceItem) -> list[ValidityPeriod]:
     return [span_of("amd-crl" if looks_like_crl(each) else "amd-key", each) for each in unwrapped(item).endorsements]
 
 

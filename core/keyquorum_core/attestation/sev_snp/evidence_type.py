@@ -14,7 +14,7 @@ from keyquorum_core.attestation.evidence_type import (
     Case,
     Endorser,
     EvidenceType,
-    only_the_vendors_word,
+    only_asserted_by_vendor,
     unwrapped,
 )
 from keyquorum_core.attestation.findings import require
@@ -77,7 +77,7 @@ class _SevSnp(EvidenceType[SnpReferenceValues]):
         authorities = verify_endorsements(certificates, section.pinned_roots).authorities
         for name, span in collateral.spans.items():
             if span.kind == "amd-crl":
-                with only_the_vendors_word():  # a revocation outlives its list
+                with only_asserted_by_vendor():  # a revocation outlives its list
                     verify_crls([collateral.files[name]], authorities, span.issued_at)
 
     def max_ages(self, section: SnpReferenceValues) -> dict[str, int]:

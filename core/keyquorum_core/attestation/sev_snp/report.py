@@ -40,7 +40,7 @@ _SIGNATURE = struct.Struct("<72s72s368s")  # r, s, reserved
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class SnpReport:
     """A parsed report of version 2 to 6. It is not verified. TCBs are raw bytes, which :class:`Product` can read."""
 
     version: int
@@ -108,7 +108,7 @@ def read_report(data: bytes) -> bytes:
     raise _malformed("unknown file format", f"{REPORT_BYTES} bytes, raw or as hex text", f"{len(data)} bytes")
 
 
-def parse_report(data: bytes) -> Report:
+def parse_report(data: bytes) -> SnpReport:
     """Parse exactly one report, without verifying it. Raises :class:`MalformedError` ``MALFORMED``."""
     if len(data) != REPORT_BYTES:
         raise _malformed("wrong size", f"{REPORT_BYTES} bytes", f"{len(data)} bytes")
@@ -146,7 +146,7 @@ def parse_report(data: bytes) -> Report:
     for offset, field in reserved.items():
         if any(field):
             raise _malformed(f"the reserved field at {offset} is not zero in version {version}", "zero", "not zero")
-    return Report(
+    return SnpReport(
         version=version,
         guest_svn=guest_svn,
         policy=policy,

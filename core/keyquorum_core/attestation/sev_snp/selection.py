@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from keyquorum_core.attestation.formats.x509_files import load_certificates, load_crl
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
-from keyquorum_core.attestation.sev_snp.report import Report, parse_report
+from keyquorum_core.attestation.sev_snp.report import SnpReport, parse_report
 from keyquorum_core.attestation.sev_snp.revocation import looks_like_crl
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -55,7 +55,7 @@ def _certificates(file: bytes) -> list[x509.Certificate]:
     return []
 
 
-def _signed(certificate: x509.Certificate, report: Report) -> bool:
+def _signed(certificate: x509.Certificate, report: SnpReport) -> bool:
     with suppress(*_NOT_SIGNED):
         key = certificate.public_key()
         if isinstance(key, ec.EllipticCurvePublicKey):

@@ -32,21 +32,21 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
 from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.attestation.sev_snp.bits import GUEST_POLICY, PLATFORM_INFO, POLICY_FLAGS, names_of
-from keyquorum_core.attestation.sev_snp.certificates import Endorsement, SigningKey, verify_endorsements
+from keyquorum_core.attestation.sev_snp.certificates import ChipEndorsement, SigningKey, verify_endorsements
 from keyquorum_core.attestation.sev_snp.products import Product
-from keyquorum_core.attestation.sev_snp.report import CHIP_ID_BYTES, Report, parse_report, read_report
+from keyquorum_core.attestation.sev_snp.report import CHIP_ID_BYTES, SnpReport, parse_report, read_report
 from keyquorum_core.attestation.sev_snp.revocation import SnpRevocation, looks_like_crl, verify_crls
 from keyquorum_core.errors import Reason, RefusedError
 
-__all__ = ["Report", "VerifiedReport", "parse_report", "read_report", "verify"]
+__all__ = ["SnpReport", "VerifiedReport", "parse_report", "read_report", "verify"]
 
 
 @dataclass(frozen=True, slots=True)
 class VerifiedReport:
     """A genuine report, with the facts from its endorsements."""
 
-    report: Report
-    endorsement: Endorsement
+    report: SnpReport
+    endorsement: ChipEndorsement
     revocation: SnpRevocation
 
     @property
@@ -150,7 +150,7 @@ def verify(report: bytes, endorsements: Sequence[bytes], *, pinned_roots: Collec
     return VerifiedReport(parsed, endorsement, verify_crls(crls, endorsement.authorities, now))
 
 
-def _check_endorsed(report: Report, endorsement: Endorsement) -> None:
+def _check_endorsed(report: SnpReport, endorsement: ChipEndorsement) -> None:
     """Checks 7 to 9: the report and the certificate of its signing key must describe the same chip at the same TCB."""
     product = endorsement.product
     if report.cpuid is not None and Product.from_cpuid(report.cpuid[0], report.cpuid[1]) is not product:

@@ -30,12 +30,12 @@ import hmac
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, attempt, closest, finding, require, root_finding
+from keyquorum_core.attestation.findings import AppraisalFinding, attempt, closest, finding, require, root_finding
 from keyquorum_core.attestation.roles import Roles, common_roles
 from keyquorum_core.attestation.tdx.event_log import check_event_log
 from keyquorum_core.attestation.tdx.quote import RTMR_COUNT
 from keyquorum_core.attestation.tdx.reference import TdxImage, TdxReferenceValues
-from keyquorum_core.attestation.tdx.verify import PPID_BYTES, VerifiedQuote, check_attributes
+from keyquorum_core.attestation.tdx.verify import PPID_BYTES, VerifiedTdxQuote, check_attributes
 from keyquorum_core.errors import Reason
 from keyquorum_core.times import moment
 
@@ -60,7 +60,7 @@ class AppraisedQuote:
 
 
 def appraise(
-    verified: VerifiedQuote,
+    verified: VerifiedTdxQuote,
     reference: TdxReferenceValues,
     *,
     expected_report_data: bytes,
@@ -77,8 +77,8 @@ def appraise(
 
 
 def evaluate(
-    verified: VerifiedQuote, reference: TdxReferenceValues, *, now: int, event_log: bytes | None = None
-) -> tuple[list[Finding], AppraisedQuote]:
+    verified: VerifiedTdxQuote, reference: TdxReferenceValues, *, now: int, event_log: bytes | None = None
+) -> tuple[list[AppraisalFinding], AppraisedQuote]:
     """Make all checks except check 9."""
     used: dict[str, int] = {}
     stale_after = verified.collateral_issued_at + reference.max_collateral_age
@@ -128,7 +128,7 @@ def evaluate(
     return findings, AppraisedQuote(name, verified.ppid.hex(), tuple(used), min(ends), roles)
 
 
-def about_attributes(verified: VerifiedQuote, *, allow_sept_ve: bool = False) -> Finding:
+def about_attributes(verified: VerifiedTdxQuote, *, allow_sept_ve: bool = False) -> AppraisalFinding:
     """Check 1."""
 
     def check() -> str:
@@ -139,7 +139,7 @@ def about_attributes(verified: VerifiedQuote, *, allow_sept_ve: bool = False) ->
     return attempt("td_attributes", f"{needed}no debugging, migration or service TD", check)
 
 
-def about_log(verified: VerifiedQuote, event_log: bytes) -> Finding:
+def about_log(verified: VerifiedTdxQuote, event_log: bytes) -> AppraisalFinding:
     """Check 7."""
     return attempt(
         "event_log",
@@ -148,7 +148,7 @@ def about_log(verified: VerifiedQuote, event_log: bytes) -> Finding:
     )
 
 
-def check_binding(verified: VerifiedQuote, expected: bytes) -> Finding:
+def check_binding(verified: VerifiedTdxQuote, expected: bytes) -> AppraisalFinding:
     """Check 9. ``expected`` are 64 bytes."""
     return finding(
         hmac.compare_digest(verified.quote.report_data, expected),
@@ -160,7 +160,9 @@ def check_binding(verified: VerifiedQuote, expected: bytes) -> Finding:
     )
 
 
-def _tcb(verified: VerifiedQuote, reference: TdxReferenceValues, now: int, used: dict[str, int]) -> Iterator[Finding]:
+def _tcb(
+    verified: VerifiedTdxQuote, reference: TdxReferenceValues, now: int, used: dict[str, int]
+) -> Iterator[AppraisalFinding]:
     """Checks 5 and 6. Adds the exceptions that were needed to ``used``, with their ends."""
     current = verified.current_tcb_status or verified.tcb_status  # a TD 1.0 body contains only the launch TCB
     exceptions = {each.name: each.until for each in reference.tcb_exceptions}
@@ -170,7 +172,7 @@ def _tcb(verified: VerifiedQuote, reference: TdxReferenceValues, now: int, used:
         *(("advisory", each) for each in verified.advisory_ids),
     ):
         if name == UP_TO_DATE and which != "advisory":
-            yield Finding(f"tcb.{which}", UP_TO_DATE, name)
+            yield AppraisalFinding(f"tcb.{which}", UP_TO_DATE, name)
             continue
         end = exceptions.get(name)
         if end is not None and now <= end:
@@ -185,7 +187,9 @@ def _tcb(verified: VerifiedQuote, reference: TdxReferenceValues, now: int, used:
         )
 
 
-def _image(verified: VerifiedQuote, reference: TdxReferenceValues, now: int) -> tuple[TdxImage | None, list[Finding]]:
+def _image(
+    verified: VerifiedTdxQuote, reference: TdxReferenceValues, now: int
+) -> tuple[TdxImage | None, list[AppraisalFinding]]:
     """Check 8. Returns the best match among the images with this MRTD."""
     images = [each for each in reference.images if hmac.compare_digest(each.mrtd, verified.quote.mrtd)]
     if best := closest((image, list(_compare(verified, image, now))) for image in images):
@@ -203,7 +207,7 @@ def _image(verified: VerifiedQuote, reference: TdxReferenceValues, now: int) -> 
     ]
 
 
-def _compare(verified: VerifiedQuote, image: TdxImage, now: int) -> Iterator[Finding]:
+def _compare(verified: VerifiedTdxQuote, image: TdxImage, now: int) -> Iterator[AppraisalFinding]:
     quote = verified.quote
     yield finding(
         image.until is None or now <= image.until,

@@ -39,7 +39,7 @@ _TIME = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}Z", re
 
 
 @dataclass(frozen=True, slots=True)
-class Chain:
+class ChainRoot:
     """The root of a certificate chain. The library that verifies quotes checks the lower certificates."""
 
     root: str
@@ -56,7 +56,7 @@ class Collateral:
     native: object
     """``dcap_qvl.QuoteCollateralV3``."""
     roots: frozenset[str]
-    """The roots of the three issuer chains, as :attr:`Chain.root`."""
+    """The roots of the three issuer chains, as :attr:`ChainRoot.root`."""
     issued_at: int
     """Unix seconds: when the oldest of TCB info, QE identity and PCK CRL was issued. The root's CRL does not count: it
     is issued only once a year, and its own next update is enforced."""
@@ -82,7 +82,7 @@ class Collateral:
 
 # A fleet has few distinct PCK chains and collaterals, and parsing one takes as long as verifying a quote.
 @lru_cache(maxsize=128)
-def parse_pck_chain(pem: bytes) -> Chain:
+def parse_pck_chain(pem: bytes) -> ChainRoot:
     """Parse the chain in a quote: PCK certificate, PCK CA and root.
 
     Raises :class:`MalformedError` ``MALFORMED`` and :class:`RefusedError` ``CHAIN``.
@@ -134,7 +134,7 @@ def _with_one_line_end(pem: bytes) -> bytes:
     return pem.rstrip(b"\n") + b"\n"
 
 
-def _chain(pem: bytes, what: str, size: int) -> Chain:
+def _chain(pem: bytes, what: str, size: int) -> ChainRoot:
     try:
         with x509_guard(lambda error: _malformed(what, "X.509 certificates in PEM, each issued by the next", error)):
             certificates = x509.load_pem_x509_certificates(pem)
@@ -163,7 +163,7 @@ def _chain(pem: bytes, what: str, size: int) -> Chain:
         point = key.public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
     except ValueError:
         raise _malformed(what, "a root key on P-256", "another key") from None
-    return Chain(
+    return ChainRoot(
         root=hashlib.sha256(spki).hexdigest(),
         root_der=root.public_bytes(Encoding.DER),
         root_key_id=hashlib.sha384(point).digest(),

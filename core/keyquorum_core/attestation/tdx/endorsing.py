@@ -15,14 +15,14 @@ from keyquorum_core.attestation.evidence_type import (
 )
 from keyquorum_core.attestation.formats.collateral_files import (
     INTEL_MEMBERS,
-    Span,
+    ValidityPeriod,
     certificates_in,
     json_in,
     kind_of,
     reading,
     span_of,
 )
-from keyquorum_core.attestation.tdx.quote import Quote, parse_quote
+from keyquorum_core.attestation.tdx.quote import TdxQuote, parse_quote
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -32,7 +32,7 @@ _FMSPC: Final = re.compile(re.escape(bytes.fromhex("060a2a864886f84d010d01040406
 _PPID: Final = re.compile(re.escape(bytes.fromhex("060a2a864886f84d010d01010410")) + b"(.{16})", re.DOTALL)
 
 
-def ppid_in(quote: Quote) -> bytes:
+def ppid_in(quote: TdxQuote) -> bytes:
     """The platform's identity for display on a worker, which lacks the library that verifies quotes."""
     with reading("the PCK certificate"):
         ppid = _PPID.search(certificates_in(quote.pck_chain)[0].tbs_certificate_bytes)
@@ -73,7 +73,7 @@ def _complete(item: EvidenceItem) -> bool:
     return len(_spans(item)) == len(INTEL_MEMBERS)
 
 
-def _spans(item: EvidenceItem) -> list[Span]:
+def _spans(item: EvidenceItem) -> list[ValidityPeriod]:
     members = json_in(item.endorsements[0])
     return [span_of(kind, item.endorsements[0]) for kind, part in INTEL_MEMBERS.items() if part[0] in members]
 

@@ -5,7 +5,7 @@ The log comes from the CCEL area of ACPI (UEFI 2.10 §38.4.1; ACPI 6.5 §5.2.34)
 A register starts as 48 zero bytes.
 
 The log is not signed: :func:`check_event_log` accepts it only if it replays into the quote's registers. Even then, the
-data of an event can only be trusted if :attr:`Event.data_is_measured`.
+data of an event can only be trusted if :attr:`RtmrEvent.data_is_measured`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from keyquorum_core.attestation.formats.tcg_event_log import (
     MAX_EVENT_LOG_BYTES,
     TcgEventLog,
 )
-from keyquorum_core.attestation.tdx.quote import MEASUREMENT_BYTES, RTMR_COUNT, Quote
+from keyquorum_core.attestation.tdx.quote import MEASUREMENT_BYTES, RTMR_COUNT, TdxQuote
 from keyquorum_core.errors import Reason, RefusedError
 
 __all__ = [
@@ -41,7 +41,7 @@ __all__ = [
     "EV_SEPARATOR",
     "EV_S_CRTM_VERSION",
     "MAX_EVENT_LOG_BYTES",
-    "Event",
+    "RtmrEvent",
     "check_event_log",
     "parse_event_log",
     "replay",
@@ -59,7 +59,7 @@ _SHA384 = 0x000C
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class RtmrEvent:
     """One event that extended a register."""
 
     register: int
@@ -71,7 +71,7 @@ class Event:
     """Whether the digest is over the data, or over the variable's value in the data."""
 
 
-def parse_event_log(log: bytes) -> tuple[Event, ...]:
+def parse_event_log(log: bytes) -> tuple[RtmrEvent, ...]:
     """Parse a log of at most 256 KiB, in an area of any size.
 
     The log ends after its last event, or where only filler (bytes 0x00 or 0xff) is left in the ACPI area.
@@ -86,7 +86,7 @@ def parse_event_log(log: bytes) -> tuple[Event, ...]:
             "index 0 or 1, and only SHA-384",
             f"index {parsed.header_register}, {', '.join(f'{each:#06x}' for each in parsed.digest_sizes)}",
         )
-    events: list[Event] = []
+    events: list[RtmrEvent] = []
     for event in parsed.events():
         if event.type == EV_NO_ACTION:
             continue  # these events do not extend a register
@@ -94,11 +94,11 @@ def parse_event_log(log: bytes) -> tuple[Event, ...]:
             raise parsed.malformed(f"wrong index in event {event.number}", f"1 … {RTMR_COUNT}", event.register)
         measured = parsed.check_digest(event, _SHA384, _sha384, _HASHES_ITS_DATA)
         measured = measured or _sha384(event.data) == event.digests[_SHA384]
-        events.append(Event(event.register - 1, event.type, event.digests[_SHA384], event.data, measured))
+        events.append(RtmrEvent(event.register - 1, event.type, event.digests[_SHA384], event.data, measured))
     return tuple(events)
 
 
-def replay(events: tuple[Event, ...]) -> tuple[bytes, bytes, bytes, bytes]:
+def replay(events: tuple[RtmrEvent, ...]) -> tuple[bytes, bytes, bytes, bytes]:
     """The values of RTMR0–3 after these events."""
     registers = [bytes(MEASUREMENT_BYTES)] * RTMR_COUNT
     for event in events:
@@ -106,7 +106,7 @@ def replay(events: tuple[Event, ...]) -> tuple[bytes, bytes, bytes, bytes]:
     return registers[0], registers[1], registers[2], registers[3]
 
 
-def check_event_log(quote: Quote, log: bytes) -> tuple[Event, ...]:
+def check_event_log(quote: TdxQuote, log: bytes) -> tuple[RtmrEvent, ...]:
     """Check that a log replays into all four registers of the quote, and return its events.
 
     Raises :class:`MalformedError` ``MALFORMED`` and :class:`RefusedError` ``MEASUREMENT``.

@@ -14,7 +14,7 @@ from keyquorum_core.attestation.evidence_type import (
     Case,
     Endorser,
     EvidenceType,
-    only_the_vendors_word,
+    only_asserted_by_vendor,
     unwrapped,
 )
 from keyquorum_core.attestation.findings import require
@@ -69,7 +69,7 @@ class _Tdx(EvidenceType[TdxReferenceValues]):
         from keyquorum_core.attestation.tdx.appraisal import evaluate
         from keyquorum_core.attestation.tdx.verify import verify
 
-        with only_the_vendors_word():
+        with only_asserted_by_vendor():
             newer = ENDORSER.endorse(item, collateral.current(now), now)
             if newer == item:
                 return
@@ -81,7 +81,7 @@ class _Tdx(EvidenceType[TdxReferenceValues]):
                 allow_sept_ve=section.allow_sept_ve,
             )
             for each in evaluate(verified, section, now=now)[0]:
-                with only_the_vendors_word():
+                with only_asserted_by_vendor():
                     require([each])
 
     def max_ages(self, section: TdxReferenceValues) -> dict[str, int]:

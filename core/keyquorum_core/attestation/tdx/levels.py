@@ -33,7 +33,7 @@ _BEST_FIRST = (
 
 @dataclass(frozen=True, slots=True)
 class Levels:
-    """The members of :class:`~keyquorum_core.attestation.tdx.verify.VerifiedQuote` with the same names."""
+    """The members of :class:`~keyquorum_core.attestation.tdx.verify.VerifiedTdxQuote` with the same names."""
 
     tcb_status: str
     current_tcb_status: str

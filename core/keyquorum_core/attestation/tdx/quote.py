@@ -65,7 +65,7 @@ _BODY_BYTES = {2: _BODY_10.size, 3: _BODY_10.size + _BODY_15.size, 4: _BODY_10.s
 
 
 @dataclass(frozen=True, slots=True)
-class Quote:
+class TdxQuote:
     """A parsed quote of version 4 or 5. It is not verified. Measurements have 48 bytes (SHA-384)."""
 
     version: int
@@ -101,7 +101,7 @@ class Quote:
         return tuple(name for name, bit in TD_ATTRIBUTES.items() if self.attributes & bit)
 
 
-def parse_quote(data: bytes) -> Quote:
+def parse_quote(data: bytes) -> TdxQuote:
     """Parse exactly one TDX quote, without verifying it.
 
     Intel's quoting enclave and configfs-tsm return buffers that are larger than the quote. Zeros after the quote are
@@ -163,7 +163,7 @@ def _parse_signature(data: bytes) -> bytes:
     return data[at:].removesuffix(b"\0")
 
 
-def _quote(version: int, body_type: int, body: bytes, qe_svn: int, pck_chain: bytes, raw: bytes) -> Quote:
+def _quote(version: int, body_type: int, body: bytes, qe_svn: int, pck_chain: bytes, raw: bytes) -> TdxQuote:
     (
         tee_tcb_svn,
         mrseam,
@@ -182,7 +182,7 @@ def _quote(version: int, body_type: int, body: bytes, qe_svn: int, pck_chain: by
         report_data,
     ) = _BODY_10.unpack_from(body)
     current_tcb_svn, mrservicetd = _BODY_15.unpack_from(body, _BODY_10.size) if body_type > 2 else (b"", b"")
-    return Quote(
+    return TdxQuote(
         version=version,
         body_type=body_type,
         tee_tcb_svn=tee_tcb_svn,

@@ -38,14 +38,14 @@ from typing import Any
 import dcap_qvl  # type: ignore[import-untyped, unused-ignore]
 
 from keyquorum_core.attestation.roots import INTEL_ROOTS
-from keyquorum_core.attestation.tdx.collateral import Chain, Collateral, parse_collateral, parse_pck_chain
+from keyquorum_core.attestation.tdx.collateral import ChainRoot, Collateral, parse_collateral, parse_pck_chain
 from keyquorum_core.attestation.tdx.levels import find_levels
-from keyquorum_core.attestation.tdx.quote import TD_ATTRIBUTES, Quote, parse_quote
+from keyquorum_core.attestation.tdx.quote import TD_ATTRIBUTES, TdxQuote, parse_quote
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.times import between, moment
 
-__all__ = ["PPID_BYTES", "Quote", "VerifiedQuote", "check_attributes", "claimed_ppid", "parse_quote", "verify"]
+__all__ = ["PPID_BYTES", "TdxQuote", "VerifiedTdxQuote", "check_attributes", "claimed_ppid", "parse_quote", "verify"]
 
 PPID_BYTES = 16
 
@@ -97,10 +97,10 @@ _ABOUT_ATTRIBUTES = (
 
 
 @dataclass(frozen=True, slots=True)
-class VerifiedQuote:
+class VerifiedTdxQuote:
     """A genuine quote, with the facts from its collateral and certificates."""
 
-    quote: Quote
+    quote: TdxQuote
     tcb_status: str
     """Intel's name for the combined status of the launch TCB, the TDX module and the QE. ``UpToDate`` is the best."""
     current_tcb_status: str
@@ -140,7 +140,7 @@ class VerifiedQuote:
         }
 
 
-def quote_claims(quote: Quote) -> dict[str, object]:
+def quote_claims(quote: TdxQuote) -> dict[str, object]:
     """The claims that are in the quote itself."""
     return {
         "quote_version": quote.version,
@@ -162,7 +162,7 @@ def quote_claims(quote: Quote) -> dict[str, object]:
 
 def verify(
     quote: bytes, collateral: bytes, *, pinned_roots: Collection[str], now: int, allow_sept_ve: bool = False
-) -> VerifiedQuote:
+) -> VerifiedTdxQuote:
     """Verify a raw quote with its collateral (JSON) at ``now`` (unix seconds).
 
     ``pinned_roots`` are SHA-256 digests of SubjectPublicKeyInfo in lower-case hex. With ``allow_sept_ve``, check 4h
@@ -205,7 +205,7 @@ def verify(
     return verified
 
 
-def check_attributes(quote: Quote, *, allow_sept_ve: bool = False) -> None:
+def check_attributes(quote: TdxQuote, *, allow_sept_ve: bool = False) -> None:
     """Check 4h, independently of the library: the TD's ``TDATTRIBUTES``. Raises :class:`RefusedError`."""
     attributes = quote.attributes
     shown = f"{attributes:#x}"
@@ -253,7 +253,7 @@ def check_attributes(quote: Quote, *, allow_sept_ve: bool = False) -> None:
         )
 
 
-def _verify_natively(quote: Quote, collateral: Collateral, chain: Chain, now: int) -> Mapping[str, Any]:
+def _verify_natively(quote: TdxQuote, collateral: Collateral, chain: ChainRoot, now: int) -> Mapping[str, Any]:
     """Check 4. Returns the library's claims."""
     own = () if chain.root in INTEL_ROOTS else (chain.root_der,)
     verifier = _native(lambda: dcap_qvl.QuoteVerifier(*own))
@@ -269,7 +269,7 @@ def _verify_natively(quote: Quote, collateral: Collateral, chain: Chain, now: in
     raise _refusal(_objection(quote, collateral, chain, now), quote, collateral)
 
 
-def _objection(quote: Quote, collateral: Collateral, chain: Chain, now: int) -> str:
+def _objection(quote: TdxQuote, collateral: Collateral, chain: ChainRoot, now: int) -> str:
     """Why the library refuses a quote, with all causes."""
     try:
         if chain.root in INTEL_ROOTS:
@@ -281,7 +281,7 @@ def _objection(quote: Quote, collateral: Collateral, chain: Chain, now: int) -> 
     return "the library gave two different results"
 
 
-def _verify_with_sept_ve(quote: Quote, collateral: Collateral, chain: Chain, now: int) -> VerifiedQuote:
+def _verify_with_sept_ve(quote: TdxQuote, collateral: Collateral, chain: ChainRoot, now: int) -> VerifiedTdxQuote:
     """Check 4 for a TD without SEPT_VE_DISABLE, which the library cannot be told to accept.
 
     The library checks the attributes last, so exactly this objection means that checks 4a to 4g passed. Its version is
@@ -293,7 +293,7 @@ def _verify_with_sept_ve(quote: Quote, collateral: Collateral, chain: Chain, now
         raise _refusal(objection, quote, collateral)
     check_attributes(quote, allow_sept_ve=True)
     levels = find_levels(collateral.native, quote.pck_chain, quote.tee_tcb_svn, quote.current_tcb_svn, quote.qe_svn)
-    return VerifiedQuote(
+    return VerifiedTdxQuote(
         quote=quote,
         root=chain.root,
         development=chain.root not in INTEL_ROOTS,
@@ -302,7 +302,7 @@ def _verify_with_sept_ve(quote: Quote, collateral: Collateral, chain: Chain, now
     )
 
 
-def claimed_ppid(quote: Quote) -> bytes:
+def claimed_ppid(quote: TdxQuote) -> bytes:
     """The PPID in the quote's PCK certificate, NOT VERIFIED. Raises :class:`MalformedError`."""
     try:
         return bytes(_native(lambda: dcap_qvl.parse_pck_extension_from_pem(quote.pck_chain)).ppid)
@@ -322,7 +322,7 @@ def _native(call: Callable[[], Any]) -> Any:
         ) from None
 
 
-def _refusal(text: str, quote: Quote, collateral: Collateral) -> KeyquorumError:
+def _refusal(text: str, quote: TdxQuote, collateral: Collateral) -> KeyquorumError:
     if text.removeprefix("Verification failed: ").startswith(_ABOUT_ATTRIBUTES):
         try:
             check_attributes(quote, allow_sept_ve="SEPT_VE_DISABLE" not in text)
@@ -346,13 +346,13 @@ def _refusal(text: str, quote: Quote, collateral: Collateral) -> KeyquorumError:
     )
 
 
-def _verified(quote: Quote, collateral: Collateral, chain: Chain, claims: Mapping[str, Any]) -> VerifiedQuote:
+def _verified(quote: TdxQuote, collateral: Collateral, chain: ChainRoot, claims: Mapping[str, Any]) -> VerifiedTdxQuote:
     """Check 5. Returns the quote with the library's claims."""
     try:
         body = claims["report"][{2: "TD10", 3: "TD15", 4: "TD15Ex"}[quote.body_type]]
         platform, qe = claims["platform"], claims["qe"]
         current = platform["current_tcb_level"]
-        verified = VerifiedQuote(
+        verified = VerifiedTdxQuote(
             quote=quote,
             tcb_status=str(claims["tcb"]["status"]),
             current_tcb_status=str(current["tcbStatus"]) if current is not None else "",
@@ -384,7 +384,7 @@ def _verified(quote: Quote, collateral: Collateral, chain: Chain, claims: Mappin
     return verified
 
 
-def _same_quote(quote: Quote, body: Mapping[str, Any]) -> bool:
+def _same_quote(quote: TdxQuote, body: Mapping[str, Any]) -> bool:
     """Whether the library and this module's parser read the same values, for all fields that appraisal uses."""
     for _ in range(quote.body_type - 2):  # a newer body contains the older one
         body = body["base"]

@@ -25,9 +25,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
-from keyquorum_core.attestation.findings import Finding, finding
+from keyquorum_core.attestation.findings import AppraisalFinding, finding
 from keyquorum_core.attestation.tpm2.reference import Tpm2Image, Tpm2ReferenceValues
-from keyquorum_core.attestation.tpm2.verify import VerifiedQuote
+from keyquorum_core.attestation.tpm2.verify import VerifiedTpmQuote
 from keyquorum_core.attestation.tpm_counters import QuoteState, check_later
 from keyquorum_core.errors import Reason
 from keyquorum_core.times import moment
@@ -49,7 +49,7 @@ class AppraisedTpm:
     """``None`` if the reference values list no images."""
 
 
-def check_enrolled(verified: VerifiedQuote, enrolled_aks: Collection[str]) -> Finding:
+def check_enrolled(verified: VerifiedTpmQuote, enrolled_aks: Collection[str]) -> AppraisalFinding:
     """Check 1. ``enrolled_aks`` are fingerprints in lower-case hex."""
     return finding(
         verified.ak.fingerprint in enrolled_aks,
@@ -63,8 +63,8 @@ def check_enrolled(verified: VerifiedQuote, enrolled_aks: Collection[str]) -> Fi
 
 
 def evaluate(
-    verified: VerifiedQuote, reference: Tpm2ReferenceValues, *, now: int
-) -> tuple[list[Finding], AppraisedTpm]:
+    verified: VerifiedTpmQuote, reference: Tpm2ReferenceValues, *, now: int
+) -> tuple[list[AppraisalFinding], AppraisedTpm]:
     """Checks 2 to 6 at ``now`` (unix seconds)."""
     ends: list[int] = []
     version = verified.quote.firmware_version
@@ -151,7 +151,7 @@ def _open(allowed: Mapping[Value, int | None], value: Value, now: int, ends: lis
     return end is None or now <= end
 
 
-def check_binding(verified: VerifiedQuote, expected: bytes) -> Finding:
+def check_binding(verified: VerifiedTpmQuote, expected: bytes) -> AppraisalFinding:
     """Check 7: ``extraData`` equals ``expected``, which must not be empty.
 
     For a worker's evidence, ``expected`` is :func:`~keyquorum_core.attestation.tpm2.verify.qualifying_data` of the
@@ -167,7 +167,7 @@ def check_binding(verified: VerifiedQuote, expected: bytes) -> Finding:
     )
 
 
-def begin(previous: QuoteState | None, verified: VerifiedQuote) -> QuoteState:
+def begin(previous: QuoteState | None, verified: VerifiedTpmQuote) -> QuoteState:
     """Check 8 for a worker's first quote. Returns the new state.
 
     ``previous`` is the state at the AK's last quote, and ``None`` only if there was none. Raises the errors of

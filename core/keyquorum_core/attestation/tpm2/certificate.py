@@ -26,7 +26,7 @@ _USAGES = ("sign", "commit", "encipher keys", "encipher data", "agree on keys", 
 
 
 @dataclass(frozen=True, slots=True)
-class Certificate:
+class TpmCertificate:
     """A certificate of version 3. Names and the key are DER, times are unix seconds, and OIDs have dots."""
 
     issuer: bytes
@@ -51,7 +51,7 @@ class Certificate:
         return hashlib.sha256(self.spki).hexdigest()
 
 
-def read_certificates(data: bytes) -> list[Certificate]:
+def read_certificates(data: bytes) -> list[TpmCertificate]:
     """Read PEM, or DER as it is in a TPM's NV memory: there, only 0x00 or only 0xff can follow the certificate.
 
     Raises :class:`MalformedError`.
@@ -80,7 +80,7 @@ def attributes(name: bytes) -> dict[str, str]:
     return found
 
 
-def _parse(whole: der.Element) -> Certificate:
+def _parse(whole: der.Element) -> TpmCertificate:
     signed, outer, signature = whole.members(least=3, most=3)
     version, serial, inner, issuer, validity, subject, spki, *rest = signed.members(least=7, most=8)
     if version.raw != _VERSION_3 or not serial.of(der.INTEGER):
@@ -101,7 +101,7 @@ def _parse(whole: der.Element) -> Certificate:
             critical.add(oid)
     basic = der.one(extensions[BASIC_CONSTRAINTS]).members(most=2) if BASIC_CONSTRAINTS in extensions else []
     usage = der.one(extensions[KEY_USAGE]).of(der.BITS)[1:2] if KEY_USAGE in extensions else b""
-    return Certificate(
+    return TpmCertificate(
         issuer=issuer.raw,
         subject=subject.raw,
         spki=spki.raw,

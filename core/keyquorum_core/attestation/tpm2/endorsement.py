@@ -33,7 +33,7 @@ from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.tpm2.certificate import (
     BASIC_CONSTRAINTS,
     KEY_USAGE,
-    Certificate,
+    TpmCertificate,
     attributes,
     read_certificates,
 )
@@ -97,7 +97,7 @@ def verify_ek_certificates(
 
 def verify_chain(
     certificates: Sequence[bytes], *, pinned_roots: Collection[str], now: int, known: Sequence[bytes] = ()
-) -> list[Certificate]:
+) -> list[TpmCertificate]:
     """Make all checks except check 6. Returns the chain from the key's certificate to the root.
 
     The certificates can be in any order, in DER or PEM. One PEM file can contain several. All of ``certificates`` must
@@ -146,7 +146,7 @@ def root_fingerprint(certificate: bytes) -> str:
     return found[0].fingerprint
 
 
-def _read(files: Sequence[bytes]) -> list[Certificate]:
+def _read(files: Sequence[bytes]) -> list[TpmCertificate]:
     return [each for file in files for each in read_certificates(file)]
 
 
@@ -154,7 +154,7 @@ def _named(name: bytes) -> str:
     return ", ".join(attributes(name).values())[:160]
 
 
-def _path(given: list[Certificate], known: list[Certificate], pinned: Collection[str]) -> list[Certificate]:
+def _path(given: list[TpmCertificate], known: list[TpmCertificate], pinned: Collection[str]) -> list[TpmCertificate]:
     """Checks 1 and 2: the chain by names. Signatures are checked later."""
     path = [each for each in given if not each.is_ca]
     if len(path) != 1:
@@ -178,7 +178,9 @@ def _path(given: list[Certificate], known: list[Certificate], pinned: Collection
     return path
 
 
-def _check_signature(certificate: Certificate, issuer: Certificate, allowed: dict[str, hashes.HashAlgorithm]) -> None:
+def _check_signature(
+    certificate: TpmCertificate, issuer: TpmCertificate, allowed: dict[str, hashes.HashAlgorithm]
+) -> None:
     """Check 4."""
     with x509_guard(lambda error: der.invalid("a public key", error)):
         key = load_der_public_key(issuer.spki)
@@ -204,7 +206,7 @@ def _check_signature(certificate: Certificate, issuer: Certificate, allowed: dic
         raise _broken("invalid signature", f"a signature by {_named(issuer.subject)}", "another signature") from None
 
 
-def _check_authority(certificate: Certificate, below: int) -> None:
+def _check_authority(certificate: TpmCertificate, below: int) -> None:
     """Check 5. ``below`` is the number of CAs between this one and the key's certificate."""
     usage = "sign certificates" in certificate.usages
     if KEY_USAGE not in certificate.extensions:
@@ -218,7 +220,7 @@ def _check_authority(certificate: Certificate, below: int) -> None:
         )
 
 
-def _check_ek(certificate: Certificate) -> dict[str, str]:
+def _check_ek(certificate: TpmCertificate) -> dict[str, str]:
     """Check 6. Returns manufacturer, model and version."""
     extensions, usages = certificate.extensions, certificate.usages
     if missing := {KEY_USAGE, _EXTENDED_USAGE, _OTHER_NAMES} - extensions.keys():

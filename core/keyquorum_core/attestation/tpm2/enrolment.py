@@ -38,7 +38,7 @@ _SECRET_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class EnrolmentCandidate:
     """A worker's request to enrol its TPM."""
 
     ek_certificates: tuple[bytes, ...]
@@ -93,7 +93,7 @@ class PendingEnrolment:
 
 
 def challenge(
-    candidate: Candidate,
+    candidate: EnrolmentCandidate,
     *,
     pinned_roots: Collection[str],
     now: int,

@@ -5,8 +5,8 @@ Linux provides the log as ``binary_bios_measurements``, in the TCG's crypto-agil
 locality in the ``StartupLocality`` event.
 
 The log is not signed: :func:`check_event_log` accepts it only if it replays into quoted PCRs. Even then, the data of an
-event can only be trusted if :attr:`Event.data_is_measured`. An event's type must never be trusted, because the sender
-of the log can change it.
+event can only be trusted if :attr:`PcrEvent.data_is_measured`. An event's type must never be trusted, because the
+sender of the log can change it.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ _DEBUGGER = frozenset(bank.digest(b"UEFI Debug Mode" + end) for bank in HASHES f
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class PcrEvent:
     """One event that extended a PCR, with its digest for the requested bank."""
 
     pcr: int
@@ -83,7 +83,7 @@ class EventLog:
     bank: HashAlgorithm
     locality: int
     """The locality at startup, from the ``StartupLocality`` event. 0 if there is none."""
-    events: tuple[Event, ...]
+    events: tuple[PcrEvent, ...]
 
 
 def parse_event_log(log: bytes, bank: HashAlgorithm) -> EventLog:
@@ -104,7 +104,7 @@ def parse_event_log(log: bytes, bank: HashAlgorithm) -> EventLog:
         raise parsed.malformed(
             "it has no digests for the quoted bank", bank.name, ", ".join(f"{each:#06x}" for each in sizes)
         )
-    events: list[Event] = []
+    events: list[PcrEvent] = []
     localities: set[int] = set()
     for event in parsed.events():
         if event.type == EV_NO_ACTION:  # these events do not extend a PCR
@@ -117,7 +117,7 @@ def parse_event_log(log: bytes, bank: HashAlgorithm) -> EventLog:
         parsed.check_digest(event, bank.id, bank.digest, _HASHES_ITS_DATA)
         digest = event.digests[bank.id]
         measured = hmac.compare_digest(bank.digest(event.data), digest)
-        events.append(Event(event.register, event.type, digest, event.data, measured))
+        events.append(PcrEvent(event.register, event.type, digest, event.data, measured))
     if len(localities) > 1:
         raise parsed.malformed("several startup localities", "one", ", ".join(map(str, sorted(localities))))
     return EventLog(bank, max(localities, default=0), tuple(events))
@@ -136,7 +136,7 @@ def replay(log: EventLog) -> dict[int, bytes]:
     return pcrs
 
 
-def check_event_log(log: bytes, bank: HashAlgorithm, pcrs: Mapping[int, bytes]) -> tuple[Event, ...]:
+def check_event_log(log: bytes, bank: HashAlgorithm, pcrs: Mapping[int, bytes]) -> tuple[PcrEvent, ...]:
     """Check that a log replays into the quoted PCRs, and return the events of these PCRs in their order.
 
     This covers the quoted PCRs among 0 … 7, and other quoted PCRs that the log extends. There must be at least one.
@@ -164,7 +164,7 @@ def check_event_log(log: bytes, bank: HashAlgorithm, pcrs: Mapping[int, bytes]) 
     return tuple(event for event in parsed.events if event.pcr in pcrs)
 
 
-def secure_boot(events: Iterable[Event]) -> bool | None:
+def secure_boot(events: Iterable[PcrEvent]) -> bool | None:
     """Whether UEFI Secure Boot was on, from the events that :func:`check_event_log` returned. ``None`` if they do not
     tell.
 

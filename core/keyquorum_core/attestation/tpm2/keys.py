@@ -29,8 +29,8 @@ from keyquorum_core.attestation.tpm2.structures import (
     Attributes,
     HashAlgorithm,
     Public,
-    Scheme,
     Signature,
+    SignatureScheme,
     hash_by_id,
     parse_signature,
 )
@@ -146,7 +146,7 @@ def check_ak(public: Public) -> PublicKey:
     """
     _check_attributes("attestation", public, _AK_SET, _AK_CLEAR)
     key = key_of(public)
-    schemes = (Scheme.ECDSA,) if public.type == ECC else (Scheme.RSASSA, Scheme.RSAPSS)
+    schemes = (SignatureScheme.ECDSA,) if public.type == ECC else (SignatureScheme.RSASSA, SignatureScheme.RSAPSS)
     scheme_hash = hash_by_id(public.scheme_hash_id or 0)
     if public.scheme not in schemes or scheme_hash is None or not scheme_hash.strong:
         raise RefusedError(
@@ -197,7 +197,7 @@ def verify_signature(key: PublicKey, signed: bytes, signature: bytes) -> HashAlg
         parsed = parse_signature(signature)
         candidates = [(parsed, _strong_hash(parsed.hash_id))]
     else:
-        schemes = (Scheme.ECDSA,) if ecdsa else (Scheme.RSASSA, Scheme.RSAPSS)
+        schemes = (SignatureScheme.ECDSA,) if ecdsa else (SignatureScheme.RSASSA, SignatureScheme.RSAPSS)
         candidates = [(Signature(scheme, each.id, parts), each) for scheme in schemes for each in _STRONG]
     for candidate, algorithm in candidates:
         if _verifies(key, signed, candidate, algorithm, size):
@@ -214,13 +214,13 @@ def _verifies(key: PublicKey, signed: bytes, signature: Signature, algorithm: Ha
     chosen = HASH_OBJECTS[algorithm.name]
     try:
         if isinstance(key.key, ec.EllipticCurvePublicKey):
-            if signature.scheme is not Scheme.ECDSA or max(map(len, signature.parts)) > size:
+            if signature.scheme is not SignatureScheme.ECDSA or max(map(len, signature.parts)) > size:
                 return False
             r, s = (int.from_bytes(each, "big") for each in signature.parts)
             key.key.verify(encode_dss_signature(r, s), signed, ec.ECDSA(chosen))
-        elif signature.scheme is Scheme.RSASSA:
+        elif signature.scheme is SignatureScheme.RSASSA:
             key.key.verify(signature.parts[0], signed, padding.PKCS1v15(), chosen)
-        elif signature.scheme is Scheme.RSAPSS:
+        elif signature.scheme is SignatureScheme.RSAPSS:
             # Part 1 §B.7 lets the TPM choose the salt's length: older TPMs use the maximum, newer ones the digest's
             # size.
             pss = padding.PSS(mgf=padding.MGF1(chosen), salt_length=padding.PSS.AUTO)

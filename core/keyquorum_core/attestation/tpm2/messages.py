@@ -15,7 +15,7 @@ from typing import Any
 
 from keyquorum_core.attestation.tpm2.credential import Credential
 from keyquorum_core.attestation.tpm2.endorsement import EkCertificate
-from keyquorum_core.attestation.tpm2.enrolment import Candidate, PendingEnrolment
+from keyquorum_core.attestation.tpm2.enrolment import EnrolmentCandidate, PendingEnrolment
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 
@@ -44,7 +44,7 @@ def _b64(data: bytes) -> str:
     return base64.b64encode(data).decode("ascii")
 
 
-def candidate_bytes(candidate: Candidate) -> bytes:
+def candidate_bytes(candidate: EnrolmentCandidate) -> bytes:
     return _dump(
         "tpm2-candidate",
         ek_certificates=[_b64(each) for each in candidate.ek_certificates],
@@ -53,7 +53,7 @@ def candidate_bytes(candidate: Candidate) -> bytes:
     )
 
 
-def parse_candidate(data: bytes) -> Candidate:
+def parse_candidate(data: bytes) -> EnrolmentCandidate:
     """Parse a ``tpm2-candidate``, whose contents :func:`~keyquorum_core.attestation.tpm2.enrolment.challenge` checks.
 
     Raises :class:`MalformedError`.
@@ -63,7 +63,7 @@ def parse_candidate(data: bytes) -> Candidate:
         Fields({"certificate": each}, "tpm2-candidate").base64("certificate", max_bytes=_MAX_CERTIFICATE)
         for each in fields.list("ek_certificates", min_items=1, max_items=_MAX_CERTIFICATES)
     )
-    found = Candidate(
+    found = EnrolmentCandidate(
         certificates,
         fields.base64("ek_public", max_bytes=_MAX_AREA),
         fields.base64("ak_public", max_bytes=_MAX_AREA),

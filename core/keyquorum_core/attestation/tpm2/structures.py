@@ -74,7 +74,7 @@ def hash_by_name(name: str) -> HashAlgorithm | None:
     return _BY_NAME.get(name)
 
 
-class Scheme(IntEnum):
+class SignatureScheme(IntEnum):
     """Signature schemes, by ``TPM_ALG_ID``."""
 
     RSASSA = 0x0014
@@ -82,7 +82,7 @@ class Scheme(IntEnum):
     ECDSA = 0x0018
 
 
-_SCHEMES = {int(each): each for each in Scheme}
+_SCHEMES = {int(each): each for each in SignatureScheme}
 
 
 class Attributes(IntFlag):
@@ -119,7 +119,7 @@ class PcrSelection:
     indices: tuple[int, ...]
 
 
-class Quote(NamedTuple):
+class TpmQuote(NamedTuple):
     """A ``TPMS_ATTEST`` of type ``TPM_ST_ATTEST_QUOTE``."""
 
     qualified_signer: bytes
@@ -141,7 +141,7 @@ class Quote(NamedTuple):
 class Signature:
     """A ``TPMT_SIGNATURE``. ``hash_id`` is a ``TPM_ALG_ID``."""
 
-    scheme: Scheme
+    scheme: SignatureScheme
     hash_id: int
     parts: tuple[bytes, ...]
     """For RSA, the signature. For ECDSA, r and s as unsigned big-endian numbers."""
@@ -183,7 +183,7 @@ def sized(data: bytes) -> bytes:
     return len(data).to_bytes(2, "big") + data
 
 
-def parse_quote(data: bytes) -> Quote:
+def parse_quote(data: bytes) -> TpmQuote:
     """Parse exactly one ``TPMS_ATTEST`` of a quote.
 
     Raises :class:`MalformedError` ``MALFORMED``, also if the magic value shows that a TPM did not make it. Raises
@@ -207,7 +207,7 @@ def parse_quote(data: bytes) -> Quote:
     clock, reset_count, restart_count, safe, firmware_version = reader.unpack(_CLOCK_AND_FIRMWARE)
     if safe > 1:
         raise reader.bad("TPMI_YES_NO", "0 or 1", safe)
-    quote = Quote(
+    quote = TpmQuote(
         qualified_signer=qualified_signer,
         extra_data=extra_data,
         clock=clock,
@@ -232,7 +232,7 @@ def parse_signature(data: bytes) -> Signature:
         raise reader.bad("algorithm", "RSASSA, RSAPSS or ECDSA", f"{algorithm:#06x}")
     hash_id = reader.integer(2)
     parts: tuple[bytes, ...]
-    if scheme is Scheme.ECDSA:
+    if scheme is SignatureScheme.ECDSA:
         parts = (reader.sized(_MAX_ECC_BYTES, 1), reader.sized(_MAX_ECC_BYTES, 1))
     else:
         parts = (reader.sized(_MAX_RSA_BYTES, 1),)

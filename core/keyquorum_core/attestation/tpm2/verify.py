@@ -30,11 +30,11 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from keyquorum_core.attestation.formats.tcg_event_log import MAX_EVENT_LOG_BYTES
-from keyquorum_core.attestation.tpm2.event_log import Event, check_event_log, secure_boot
+from keyquorum_core.attestation.tpm2.event_log import PcrEvent, check_event_log, secure_boot
 from keyquorum_core.attestation.tpm2.keys import PublicKey, check_ak, read_key, verify_signature
 from keyquorum_core.attestation.tpm2.structures import (
     HashAlgorithm,
-    Quote,
+    TpmQuote,
     hash_by_id,
     hash_by_name,
     parse_public,
@@ -124,16 +124,16 @@ class Tpm2Evidence:
         return jcs.dumps(members)
 
 
-class VerifiedQuote(NamedTuple):
+class VerifiedTpmQuote(NamedTuple):
     """A quote with a valid signature, and the data that belongs to it. The AK is not checked yet."""
 
-    quote: Quote
+    quote: TpmQuote
     ak: PublicKey
     signature_hash: HashAlgorithm
     bank: HashAlgorithm
     pcrs: Mapping[int, bytes]
     """The PCRs that the quote selects."""
-    events: tuple[Event, ...] | None
+    events: tuple[PcrEvent, ...] | None
     """The events that extended the quoted PCRs. ``None`` without a log."""
 
     @property
@@ -163,7 +163,7 @@ class VerifiedQuote(NamedTuple):
         }
 
 
-def verify(evidence: bytes) -> VerifiedQuote:
+def verify(evidence: bytes) -> VerifiedTpmQuote:
     """Verify evidence in JSON.
 
     Raises :class:`MalformedError` and :class:`RefusedError` with the reasons in the module's list.
@@ -171,7 +171,7 @@ def verify(evidence: bytes) -> VerifiedQuote:
     return verify_parsed(Tpm2Evidence.parse(evidence))
 
 
-def verify_parsed(parsed: Tpm2Evidence) -> VerifiedQuote:
+def verify_parsed(parsed: Tpm2Evidence) -> VerifiedTpmQuote:
     """Verify evidence that :meth:`Tpm2Evidence.parse` has read."""
     quote = parse_quote(parsed.quote)
     ak = read_key(parsed.ak_public)
@@ -192,7 +192,7 @@ def verify_parsed(parsed: Tpm2Evidence) -> VerifiedQuote:
             actual=digest.hex(),
         )
     events = check_event_log(parsed.event_log, bank, parsed.pcrs) if parsed.event_log else None
-    return VerifiedQuote(quote, ak, signature_hash, bank, parsed.pcrs, events)
+    return VerifiedTpmQuote(quote, ak, signature_hash, bank, parsed.pcrs, events)
 
 
 def _check_area(area: bytes, ak: PublicKey) -> None:
@@ -208,7 +208,7 @@ def _check_area(area: bytes, ak: PublicKey) -> None:
         )
 
 
-def _check_pcrs(quote: Quote, evidence: Tpm2Evidence) -> HashAlgorithm:
+def _check_pcrs(quote: TpmQuote, evidence: Tpm2Evidence) -> HashAlgorithm:
     """Checks 7 and 8. Returns the bank."""
     if len(quote.selections) != 1:
         raise _bank("the quote does not select PCRs from exactly one bank", f"{len(quote.selections)} banks")

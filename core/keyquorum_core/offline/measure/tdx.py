@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import hashlib
 
-from keyquorum_core.attestation.tdx.event_log import Event, parse_event_log, replay
+from keyquorum_core.attestation.tdx.event_log import RtmrEvent, parse_event_log, replay
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.offline.measure.direct_boot import CALLING, SEPARATOR, extended, load_options
 from keyquorum_core.offline.measure.disk_boot import boot_events, partition_event, register_after
@@ -79,7 +79,7 @@ def disk_boot_rtmrs(image: bytes, disk: bytes) -> tuple[bytes, bytes]:
     return register_after(events, "sha384", 4, 5), register_after(events, "sha384", 9, 11)
 
 
-def tdx_rtmrs(event_log: bytes) -> tuple[tuple[bytes, bytes, bytes, bytes], tuple[Event, ...]]:
+def tdx_rtmrs(event_log: bytes) -> tuple[tuple[bytes, bytes, bytes, bytes], tuple[RtmrEvent, ...]]:
     """RTMR0–3 after the events of a log, and the events.
 
     Raises the errors of :func:`~keyquorum_core.attestation.tdx.event_log.parse_event_log`.

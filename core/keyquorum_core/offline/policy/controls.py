@@ -66,7 +66,7 @@ class Approving:
 
 
 @dataclass(frozen=True, slots=True)
-class Control:
+class ClassificationControls:
     """The controls of one classification. Empty sets, 0 and None mean that the control is not checked."""
 
     classification: str
@@ -102,7 +102,7 @@ class Controls:
 
     name: str
     title: str
-    rows: tuple[Control, ...]
+    rows: tuple[ClassificationControls, ...]
     ceremonies: Mapping[str, int]
     """How many operators must sign each kind of ceremony. Other ceremonies are denied."""
     scheduled: frozenset[str] = frozenset()
@@ -137,7 +137,7 @@ def read_controls(document: object) -> Controls:
     )
 
 
-def _row(name: str, given: Fields) -> Control:
+def _row(name: str, given: Fields) -> ClassificationControls:
     what = f"controls.classifications.{name[:40]}"
     _matching(name, _CLASSIFICATION, f"{what}: classification")
     out: dict[str, object] = {"description": given.text("description", max_length=500)}
@@ -193,7 +193,7 @@ def _row(name: str, given: Fields) -> Control:
         if not set(_texts(out["lists"])) <= set(LIST_KINDS):
             raise _bad(f"{what}.lists", " or ".join(LIST_KINDS), out["lists"])
     given.done()
-    return Control(name, **out)  # type: ignore[arg-type]
+    return ClassificationControls(name, **out)  # type: ignore[arg-type]
 
 
 def _generation(typed: str) -> str:

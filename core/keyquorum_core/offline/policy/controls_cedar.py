@@ -15,7 +15,7 @@ from keyquorum_core.offline.policy.controls import (
     AMD,
     GENERATIONS,
     Approving,
-    Control,
+    ClassificationControls,
     Controls,
     Inspected,
     Preparation,
@@ -56,7 +56,7 @@ def _list(values: tuple[str, ...]) -> str:
 _BOTH: Final = '[Action::"submit", Action::"release"]'
 
 
-def _policies(row: Control) -> Iterator[str]:
+def _policies(row: ClassificationControls) -> Iterator[str]:
     name = row.classification
     this = f"resource.classification == {_quoted(name)}"
     for policy, principal, action in (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Final
 
-from keyquorum_core.offline.policy.controls import CEREMONIES, Control, Controls
+from keyquorum_core.offline.policy.controls import CEREMONIES, ClassificationControls, Controls
 from keyquorum_core.times import duration
 
 _COLUMNS: Final = (
@@ -33,7 +33,7 @@ def table(controls: Controls) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _cells(row: Control) -> list[str]:
+def _cells(row: ClassificationControls) -> list[str]:
     further = []
     for what, values in (("owners", row.owners), ("purposes", row.purposes), ("GPUs", row.gpu_models)):
         if values:

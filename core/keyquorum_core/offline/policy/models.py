@@ -26,7 +26,7 @@ import cedarpy
 from cedarpy import pst
 
 from keyquorum_core.policy.engine import ask
-from keyquorum_core.policy.facts import MISSING, Entity, Path, Request
+from keyquorum_core.policy.facts import MISSING, Entity, Path, PolicyRequest
 from keyquorum_core.policy.schema import RESOURCES, SCHEMA_TEXT
 from keyquorum_core.policy.syntax import children, paths_of, walk
 
@@ -82,7 +82,7 @@ def _blank(name: str) -> dict[str, object]:
     }
 
 
-def request_with(action: str, principal_type: str, values: Mapping[Path, Value]) -> Request:
+def request_with(action: str, principal_type: str, values: Mapping[Path, Value]) -> PolicyRequest:
     """Make a request with these values. All other values are empty."""
     parts = {
         "principal": _blank(f"entity {principal_type}"),
@@ -103,7 +103,7 @@ def request_with(action: str, principal_type: str, values: Mapping[Path, Value])
                 inner = place[name]
                 place = inner if isinstance(inner, dict) else {}
             place[rest[-1]] = value
-    return Request(
+    return PolicyRequest(
         action,
         Entity(principal_type, ids["principal"], parts["principal"], tags),
         Entity(RESOURCES[action], ids["resource"], parts["resource"]),

@@ -25,16 +25,16 @@ from typing import Any, Final
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.policy.approvals import with_approvals
-from keyquorum_core.policy.engine import Decision, PolicyEngine
+from keyquorum_core.policy.engine import CedarDecision, PolicyEngine
 from keyquorum_core.policy.facts import (
     NEVER_INSPECTED,
-    Approvals,
+    ApprovalFacts,
     DataFacts,
+    DecidingRole,
     Entity,
     JobFacts,
+    PolicyRequest,
     QuorumFacts,
-    Request,
-    Seat,
     WorkerFacts,
     cluster_entity,
     custodian_entity,
@@ -57,7 +57,7 @@ class Scenario:
     """
 
     name: str
-    request: Request
+    request: PolicyRequest
     expect: str
     by: tuple[str, ...] | None
 
@@ -65,7 +65,7 @@ class Scenario:
 @dataclass(frozen=True, slots=True)
 class ScenarioOutcome:
     scenario: Scenario
-    decision: Decision
+    decision: CedarDecision
 
     @property
     def passed(self) -> bool:
@@ -115,8 +115,8 @@ def read_scenarios(document: object) -> tuple[Scenario, ...]:
     return scenarios
 
 
-def _approvals(given: Fields) -> Approvals:
-    found = Approvals(tuple(given.texts("by", max_items=64)), given.text("reason", max_length=200))
+def _approvals(given: Fields) -> ApprovalFacts:
+    found = ApprovalFacts(tuple(given.texts("by", max_items=64)), given.text("reason", max_length=200))
     given.done()
     return found
 
@@ -160,7 +160,7 @@ def _laid_over(defaults: Mapping[str, Any], item: Mapping[str, Any]) -> dict[str
     return out
 
 
-def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) -> Request:
+def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) -> PolicyRequest:
     """Build a request from all members of a scenario that are left. Raises :class:`MalformedError`."""
     action = top.text("action", max_length=16) if "action" in top else "release"
     if action not in ACTIONS:
@@ -182,10 +182,10 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
     destination = top.text("destination", max_length=259) if "destination" in top else None
     key = _key(top.object("key")) if "key" in top else None
     cluster = top.text("cluster", max_length=64) if "cluster" in top else "demo"
-    approvals = _approvals(top.object("approvals")) if "approvals" in top else Approvals()
+    approvals = _approvals(top.object("approvals")) if "approvals" in top else ApprovalFacts()
     top.done()
     situation = Situation(
-        seat=Seat("custodian", *custodian) if seat == "custodian" else Seat("coordinator"),
+        seat=DecidingRole("custodian", *custodian) if seat == "custodian" else DecidingRole("coordinator"),
         quorum=quorum,
         now=now,
         lists=lists,

@@ -15,7 +15,7 @@ from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.tpm2 import appraisal as tpm2
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.evidence_files import read_tdx_file
-from keyquorum_core.offline.verdicts.verdict import Verdict, judge_sev_snp, judged, unverified
+from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict, judge_sev_snp, judged, unverified
 
 
 def judge_azure(
@@ -28,7 +28,7 @@ def judge_azure(
     reference: AzureReferenceValues | None = None,
     inventory: Inventory | None = None,
     expected_report_data: bytes | None = None,
-) -> Verdict:
+) -> EvidenceVerdict:
     """Judge evidence in JSON at ``now``, with AMD's ``endorsements`` or Intel's ``collateral``. Never raises.
 
     ``evidence`` can also be a raw HCL report; for TDX, the endorsement is then its quote. Such a report can be genuine,

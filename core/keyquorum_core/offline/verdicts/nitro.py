@@ -14,7 +14,7 @@ from keyquorum_core.attestation.nitro.reference import NitroReferenceValues
 from keyquorum_core.attestation.nitro.verify import verify
 from keyquorum_core.attestation.roots import AWS_NITRO_ROOTS
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
+from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict, judged, located, unverified
 
 
 def judge_nitro(
@@ -24,7 +24,7 @@ def judge_nitro(
     reference: NitroReferenceValues | None = None,
     inventory: Inventory | None = None,
     expected_report_data: bytes | None = None,
-) -> Verdict:
+) -> EvidenceVerdict:
     """Judge a COSE_Sign1 structure at ``now``. Never raises.
 
     Without ``reference``, the root is AWS's, debug mode must be off, and the document must be able to bind keys. With

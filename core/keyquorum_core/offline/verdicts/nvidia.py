@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from keyquorum_core.attestation.evidence import NVIDIA_GPU, NVIDIA_SWITCH
-from keyquorum_core.attestation.findings import Finding, attempt, finding
+from keyquorum_core.attestation.findings import AppraisalFinding, attempt, finding
 from keyquorum_core.attestation.inventory import HardwareId, Inventory
 from keyquorum_core.attestation.nvidia.appraisal import evaluate
 from keyquorum_core.attestation.nvidia.evidence import ShownGpu
@@ -32,7 +32,7 @@ from keyquorum_core.attestation.nvidia.verify import (
 )
 from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS, NVIDIA_RIM_ROOTS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
+from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict, judged, located, unverified
 
 
 def judge_nvidia_gpu(
@@ -44,7 +44,7 @@ def judge_nvidia_gpu(
     inventory: Inventory | None = None,
     expected_nonce: bytes | None = None,
     kind: str = NVIDIA_GPU,
-) -> Verdict:
+) -> EvidenceVerdict:
     """Judge a report (raw, hex or base64), or a list from NVIDIA's SDK, at ``now``. Never raises.
 
     ``kind`` is ``nvidia-gpu`` or ``nvidia-switch``. The claims are those of the first device of this kind. If there are
@@ -132,7 +132,7 @@ def _shown(kind: str, evidence: bytes, others: Sequence[bytes]) -> tuple[list[Sh
 
 def _without_reference(
     gpus: tuple[VerifiedGpu, ...], switches: tuple[VerifiedSwitch, ...], rims: Sequence[Rim]
-) -> Iterator[Finding]:
+) -> Iterator[AppraisalFinding]:
     """The checks that need no reference values. RIMs can be missing, but each given one must match its devices."""
     for rim in rims:
         yield finding(
@@ -154,7 +154,7 @@ def _without_reference(
         yield from check_links(gpus, switches)
 
 
-def _mode(gpu: VerifiedGpu, with_switches: bool) -> Finding:
+def _mode(gpu: VerifiedGpu, with_switches: bool) -> AppraisalFinding:
     def check() -> str:
         check_mode(gpu, with_switches=with_switches)
         return str(gpu.claims()["mode"])
@@ -162,7 +162,7 @@ def _mode(gpu: VerifiedGpu, with_switches: bool) -> Finding:
     return attempt("mode", "protected PCIe" if with_switches else "confidential computing", check)
 
 
-def _nonce(device: VerifiedGpu | VerifiedSwitch, expected: bytes | None) -> Finding:
+def _nonce(device: VerifiedGpu | VerifiedSwitch, expected: bytes | None) -> AppraisalFinding:
     def check() -> str:
         if expected is None:
             check_has_nonce(device)
@@ -173,7 +173,7 @@ def _nonce(device: VerifiedGpu | VerifiedSwitch, expected: bytes | None) -> Find
     return attempt("nonce", "a nonce that is not zero" if expected is None else expected.hex(), check)
 
 
-def _distinct(devices: Sequence[VerifiedGpu | VerifiedSwitch]) -> Finding:
+def _distinct(devices: Sequence[VerifiedGpu | VerifiedSwitch]) -> AppraisalFinding:
     def check() -> str:
         check_distinct(devices)
         return f"{len(devices)} devices"

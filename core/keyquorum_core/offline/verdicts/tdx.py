@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from keyquorum_core.attestation.findings import Finding, finding
+from keyquorum_core.attestation.findings import AppraisalFinding, finding
 from keyquorum_core.attestation.inventory import HardwareId, Inventory
 from keyquorum_core.attestation.roots import INTEL_ROOTS
 from keyquorum_core.attestation.tdx.appraisal import (
@@ -14,10 +14,10 @@ from keyquorum_core.attestation.tdx.appraisal import (
     evaluate,
 )
 from keyquorum_core.attestation.tdx.reference import TdxReferenceValues
-from keyquorum_core.attestation.tdx.verify import VerifiedQuote, verify
+from keyquorum_core.attestation.tdx.verify import VerifiedTdxQuote, verify
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.offline.verdicts.evidence_files import read_tdx_file
-from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
+from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict, judged, located, unverified
 
 
 def judge_tdx(
@@ -29,7 +29,7 @@ def judge_tdx(
     inventory: Inventory | None = None,
     event_log: bytes | None = None,
     expected_report_data: bytes | None = None,
-) -> Verdict:
+) -> EvidenceVerdict:
     """Judge a quote (raw, hex, base64 or JSON) with its collateral (JSON) at ``now``. Never raises.
 
     Without ``reference``, the root is Intel's, the attributes must be acceptable, and the TCB must be ``UpToDate``
@@ -61,7 +61,7 @@ def judge_tdx(
     return judged(TDX, claims, findings)
 
 
-def _up_to_date(verified: VerifiedQuote) -> Finding:
+def _up_to_date(verified: VerifiedTdxQuote) -> AppraisalFinding:
     statuses = {verified.tcb_status, verified.current_tcb_status or UP_TO_DATE, verified.qe_status}
     return finding(
         statuses == {UP_TO_DATE} and not verified.advisory_ids,

@@ -18,7 +18,7 @@ from keyquorum_core.attestation.tpm2.verify import MAX_EVIDENCE_BYTES, Tpm2Evide
 from keyquorum_core.attestation.tpm_counters import QuoteState
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.offline.verdicts.verdict import Verdict, judged, located, unverified
+from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict, judged, located, unverified
 
 
 def read_evidence(data: bytes) -> Tpm2Evidence:
@@ -43,7 +43,7 @@ def judge_tpm2(
     inventory: Inventory | None = None,
     expected_report_data: bytes | None = None,
     previous: QuoteState | None = None,
-) -> Verdict:
+) -> EvidenceVerdict:
     """Judge evidence in JSON. Never raises. ``now`` is only used for grace periods.
 
     The attestation key (AK) must be in ``enrolled_aks`` (SHA-256 of SubjectPublicKeyInfo in hex) or in ``inventory``.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from keyquorum_core.attestation.findings import Finding, attempt
+from keyquorum_core.attestation.findings import AppraisalFinding, attempt
 from keyquorum_core.attestation.inventory import HardwareId, Inventory
 from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp import verify
@@ -20,7 +20,7 @@ from keyquorum_core.offline.verdicts.evidence_files import read_snp_file
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class EvidenceVerdict:
     """The result for one file of evidence. ``--json`` prints it."""
 
     type: str
@@ -33,7 +33,7 @@ class Verdict:
     detail: str
     claims: Mapping[str, object] = field(default_factory=dict)
     """What the evidence says. Empty if it is not genuine."""
-    checks: tuple[Finding, ...] = ()
+    checks: tuple[AppraisalFinding, ...] = ()
     """All checks with their expected and actual values. If the evidence is not genuine, only the check that found
     this."""
 
@@ -52,32 +52,36 @@ class Verdict:
         return self.as_dict() | {"checks": [each.as_dict() for each in self.checks]}
 
 
-_GENUINE = Finding("genuine", "evidence that verifies", "it verifies")
+_GENUINE = AppraisalFinding("genuine", "evidence that verifies", "it verifies")
 
 
-def unverified(kind: str, error: KeyquorumError) -> Verdict:
+def unverified(kind: str, error: KeyquorumError) -> EvidenceVerdict:
     """The verdict on evidence that failed verification with ``error``.
 
     The evidence is genuine nevertheless if the error's details say ``verified`` = ``true``.
     """
     genuine = error.details.get("verified") == "true"
-    found = Finding("genuine", error.expected or "evidence that verifies", error.actual or error.message, error)
-    checks: tuple[Finding, ...] = (found,)
+    found = AppraisalFinding(
+        "genuine", error.expected or "evidence that verifies", error.actual or error.message, error
+    )
+    checks: tuple[AppraisalFinding, ...] = (found,)
     if genuine:
-        checks = (_GENUINE, Finding(str(error.reason).lower(), found.expected, found.actual, error))
-    return Verdict(kind, False, genuine, str(error.reason), str(error), {}, checks)
+        checks = (_GENUINE, AppraisalFinding(str(error.reason).lower(), found.expected, found.actual, error))
+    return EvidenceVerdict(kind, False, genuine, str(error.reason), str(error), {}, checks)
 
 
-def judged(kind: str, claims: Mapping[str, object], findings: Sequence[Finding]) -> Verdict:
+def judged(kind: str, claims: Mapping[str, object], findings: Sequence[AppraisalFinding]) -> EvidenceVerdict:
     """The verdict on genuine evidence with these findings."""
     checks = (_GENUINE, *findings)
     refusal = next((each.refusal for each in checks if each.refusal is not None), None)
     if refusal is None:
-        return Verdict(kind, True, True, "", "", claims, checks)
-    return Verdict(kind, False, True, str(refusal.reason), str(refusal), claims, checks)
+        return EvidenceVerdict(kind, True, True, "", "", claims, checks)
+    return EvidenceVerdict(kind, False, True, str(refusal.reason), str(refusal), claims, checks)
 
 
-def located(inventory: Inventory | None, hardware: Sequence[HardwareId], claims: dict[str, object]) -> list[Finding]:
+def located(
+    inventory: Inventory | None, hardware: Sequence[HardwareId], claims: dict[str, object]
+) -> list[AppraisalFinding]:
     """Check that the hardware belongs to one machine in the inventory, and add the machine's facts to ``claims``.
 
     Without an inventory there are no findings.
@@ -102,7 +106,7 @@ def judge_sev_snp(
     reference: SnpReferenceValues | None = None,
     inventory: Inventory | None = None,
     expected_report_data: bytes | None = None,
-) -> Verdict:
+) -> EvidenceVerdict:
     """Judge a SEV-SNP report (raw, hex or JSON) with its endorsements (DER or PEM) at ``now``. Never raises.
 
     Without ``reference``, the roots are AMD's, and debugging must be off. With ``reference``, the report must meet all

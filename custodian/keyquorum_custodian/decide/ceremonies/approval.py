@@ -12,10 +12,10 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.decide.ceremonies.newcomers import is_for_newcomer
-from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
 from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.decide.replacements import gets_seeds, renews_keys
 
@@ -33,9 +33,9 @@ def category(plan: CeremonyPlan) -> str:
     - ``destroy``: any other destruction
     - ``replace``: another custodian takes the place of one in the committee
     """
-    if plan.kind is Kind.GENERATE and not plan.is_first:
+    if plan.kind is CeremonyKind.GENERATE and not plan.is_first:
         return "renew"
-    if plan.kind is Kind.DESTROY and plan.ordered_by is OrderedBy.POLICY:
+    if plan.kind is CeremonyKind.DESTROY and plan.ordered_by is OrderedBy.POLICY:
         return "retire"
     return str(plan.kind)
 
@@ -45,7 +45,7 @@ class Admin(Protocol):
     def has_approved(self, line: str) -> bool: ...
 
 
-def follows_roster(seat: Seat, plan: CeremonyPlan) -> bool:
+def follows_roster(seat: CeremonyFacts, plan: CeremonyPlan) -> bool:
     """Whether a checked plan renews a key for the roster's committee and rule, and changes nothing else."""
     before = seat.predecessor(plan) if category(plan) == "renew" else None
     if before is None:
@@ -54,17 +54,17 @@ def follows_roster(seat: Seat, plan: CeremonyPlan) -> bool:
     return before.plan.quorum != plan.quorum and (before.plan.policy, before.plan.suite) == (plan.policy, plan.suite)
 
 
-async def needed_approval(seat: Seat, admin: Admin, plan: CeremonyPlan, *, is_pending: bool) -> str:
+async def needed_approval(seat: CeremonyFacts, admin: Admin, plan: CeremonyPlan, *, is_pending: bool) -> str:
     """The category in which the admin must approve the plan, or an empty text. ``is_pending`` before *propose*."""
     # A rotation needs no admin, and a replacement can be absent from it or copy the others' commitments.
     is_first_gift = is_pending and await is_for_newcomer(seat, plan)
-    kind = str(Kind.REPLACE) if is_first_gift else category(plan)
+    kind = str(CeremonyKind.REPLACE) if is_first_gift else category(plan)
     if admin.automatic(kind):
         return ""
     asked = seat.keystore.approval(plan.ceremony_id)
     if asked is not None and asked.decision:
         return kind
-    if kind != Kind.REPLACE:
+    if kind != CeremonyKind.REPLACE:
         return "" if follows_roster(seat, plan) and admin.has_approved(renews_keys(seat.roster)) else kind
     # A restored custodian gets here only after the approval of its restore, which says that it gets its seeds.
     is_restored_target = plan.target == seat.me and seat.restore_state.mark is not None

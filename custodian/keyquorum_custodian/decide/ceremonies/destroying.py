@@ -14,11 +14,11 @@ from keyquorum_core.changes.epochs import Erasure, epoch_topic
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.signed_notices import lost_keepers
 from keyquorum_core.operators.roster import Roster
-from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
 from keyquorum_custodian.decide.records import DESTROYED, EpochRow
 
 
-def check_destroying(seat: Seat, plan: CeremonyPlan) -> None:
+def check_destroying(seat: CeremonyFacts, plan: CeremonyPlan) -> None:
     """Check a new plan. Raises ``CEREMONY``, or ``STATE`` if it is too early to destroy the epoch, or if owners
     depend on it and no operator ordered this."""
     check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=plan.quorum)
@@ -48,7 +48,7 @@ def check_destroying(seat: Seat, plan: CeremonyPlan) -> None:
             _require_notices_remain(seat, plan, before)
 
 
-def _require_notices_remain(seat: Seat, plan: CeremonyPlan, certified: CeremonyPlan) -> None:
+def _require_notices_remain(seat: CeremonyFacts, plan: CeremonyPlan, certified: CeremonyPlan) -> None:
     def earlier(digest: str) -> Roster | None:
         payload = seat.keystore.roster_payload(digest)
         return None if payload is None else Roster.parse(payload)
@@ -65,12 +65,12 @@ def _require_notices_remain(seat: Seat, plan: CeremonyPlan, certified: CeremonyP
         )
 
 
-def _require_past(seat: Seat, plan: CeremonyPlan) -> None:
+def _require_past(seat: CeremonyFacts, plan: CeremonyPlan) -> None:
     """For an epoch that this custodian lacks, a plan without signatures needs a later epoch of the key."""
     if plan.ordered_by is not OrderedBy.POLICY:
         return
     own = seat.keystore.newest_epoch(plan.key_id)
-    newest = max(0 if own is None else own.epoch, seat.last_decided(plan.key_id))
+    newest = max(0 if own is None else own.epoch, seat.last_committed(plan.key_id))
     # The coordinator could collect all consents for an epoch before it is made, and erase it while it is active.
     if newest <= plan.epoch:
         raise StateError(
@@ -80,7 +80,7 @@ def _require_past(seat: Seat, plan: CeremonyPlan) -> None:
         )
 
 
-def _retired_at(seat: Seat, row: EpochRow) -> int | None:
+def _retired_at(seat: CeremonyFacts, row: EpochRow) -> int | None:
     """When the epoch's retention began. None if no decided epoch has taken its place."""
     if row.retired_at is None:
         return None
@@ -95,7 +95,7 @@ def _retired_at(seat: Seat, row: EpochRow) -> int | None:
     return row.retired_at if seat.is_replaced(row) else None
 
 
-def _check_unneeded(seat: Seat, plan: CeremonyPlan) -> None:
+def _check_unneeded(seat: CeremonyFacts, plan: CeremonyPlan) -> None:
     if plan.ordered_by is not OrderedBy.POLICY:
         return
     newest = seat.sources.views().newest.entry(epoch_topic(plan.key_id, plan.epoch))
@@ -114,7 +114,7 @@ def _check_unneeded(seat: Seat, plan: CeremonyPlan) -> None:
         )
 
 
-def was_stopped(seat: Seat, erasure: Erasure) -> bool:
+def was_stopped(seat: CeremonyFacts, erasure: Erasure) -> bool:
     """Whether a notice in a lost log has come after the consents, and owners depend on the epoch."""
     if erasure.ordered_by is not OrderedBy.POLICY or not seat.sources.views().lost(erasure.topic):
         return False

@@ -22,7 +22,7 @@ from keyquorum_core.ceremony.plan import (
     check_order,
     check_plan,
 )
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.statement import MAX_ATTACHED
@@ -30,13 +30,13 @@ from keyquorum_core.crypto.hpke import check_suite
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_key
-from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
 from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 
 _LISTED_BYTES = 200  # more than one epoch takes in a signed list
 
 
-async def check_making(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+async def check_making(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     """Check a plan that the operators ``signers`` ordered. Raises ``CEREMONY``, ``UNSUPPORTED``, ``EXISTS``,
     ``KEY_STATE``, ``STATE``, ``CANARY``, ``QUOTA``, ``QUORUM_RULE`` or ``SIGNATURE_MISSING``."""
     check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=seat.quorum)
@@ -58,25 +58,25 @@ async def check_making(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -
     if entered is not None and (before is None or before.digest != entered.digest):
         before = await seat.read(peek_certificate, entered.content)
     # The coordinator could withhold a key's first certificate, until one operator has got a weaker successor signed.
-    if before is None and plan.kind is Kind.GENERATE:
+    if before is None and plan.kind is CeremonyKind.GENERATE:
         before = seat.predecessor(plan)
     if before is not None:
         _check_follows(seat, plan, before, newest, signers)
-    elif plan.kind is Kind.ROTATE:
+    elif plan.kind is CeremonyKind.ROTATE:
         raise stale(seat, plan)
     elif plan.is_first or len(signers) < seat.roster.operator_threshold:
         _check_skipped(seat, plan, signers)
     _check_room(seat, plan, signers)
 
 
-def _last_entered(seat: Seat, key_id: str) -> InForce | None:
+def _last_entered(seat: CeremonyFacts, key_id: str) -> InForce | None:
     """The key's highest certificate in any view. A plan could follow a lower one, and return to its weaker policy."""
     topic = key_topic(key_id)
     entries = seat.sources.views().each(lambda view: view.entry(topic))
     return max(entries, key=lambda each: topic.read(each).last)
 
 
-def _check_room(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+def _check_room(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     if len(signers) >= seat.roster.operator_threshold:
         return
     tenths = 5 if plan.policy.canary else 9
@@ -106,7 +106,7 @@ def _check_room(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
         )
 
 
-def _check_number(seat: Seat, plan: CeremonyPlan, newest: EpochRow | None) -> None:
+def _check_number(seat: CeremonyFacts, plan: CeremonyPlan, newest: EpochRow | None) -> None:
     """Raise ``EXISTS`` if another ceremony is using this epoch number, or if this custodian signed a certificate for
     this or a later number."""
     store = seat.keystore
@@ -142,7 +142,7 @@ def _check_number(seat: Seat, plan: CeremonyPlan, newest: EpochRow | None) -> No
         )
 
 
-def _check_skipped(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+def _check_skipped(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     own = seat.keystore.newest_epoch(plan.key_id)
     # A new custodian knows the key's numbers only from the ledger.
     real = max(0 if own is None else own.epoch, seat.newest_number(plan.key_id))
@@ -171,7 +171,7 @@ def _check_skipped(seat: Seat, plan: CeremonyPlan, signers: Sequence[str]) -> No
 
 
 def _check_follows(
-    seat: Seat, plan: CeremonyPlan, before: EpochCertificate, newest: EpochRow | None, signers: Sequence[str]
+    seat: CeremonyFacts, plan: CeremonyPlan, before: EpochCertificate, newest: EpochRow | None, signers: Sequence[str]
 ) -> None:
     """Check that the plan names ``before``, the key's newest epoch, and that the new epoch may follow it.
     ``newest`` is the newest one that this custodian has."""
@@ -198,7 +198,7 @@ def _check_follows(
             next_step="Create another key.",
         )
     _check_signers(seat, plan, before.plan, signers)
-    if plan.kind is Kind.ROTATE:
+    if plan.kind is CeremonyKind.ROTATE:
         is_newest = newest is not None and newest.epoch == before.plan.epoch
         held = newest if is_newest else seat.keystore.epoch(plan.key_id, before.plan.epoch)
         if held is None:
@@ -206,9 +206,11 @@ def _check_follows(
         _check_rotates(seat, plan, before.plan, held)
 
 
-def _follows_the_ledger(seat: Seat, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]) -> bool:
+def _follows_the_ledger(
+    seat: CeremonyFacts, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]
+) -> bool:
     """Whether the plan makes a fresh epoch after the only one that the ledger accepts, which is not ``before``."""
-    if plan.kind is not Kind.GENERATE:
+    if plan.kind is not CeremonyKind.GENERATE:
         return False
     # This custodian cannot see whether the plan weakens that epoch's policy.
     if len(signers) < seat.roster.operator_threshold:
@@ -216,7 +218,7 @@ def _follows_the_ledger(seat: Seat, plan: CeremonyPlan, before: EpochCertificate
     return _replaces_imported(seat, plan, before) or _replaces_left_out(seat, plan)
 
 
-def _replaces_left_out(seat: Seat, plan: CeremonyPlan) -> bool:
+def _replaces_left_out(seat: CeremonyFacts, plan: CeremonyPlan) -> bool:
     """Whether the log lacks the key's highest certificate, and the plan follows the log's newest epoch. That
     certificate is void under the new roster, so the key could otherwise never have another epoch."""
     view = seat.sources.views().newest
@@ -228,7 +230,7 @@ def _replaces_left_out(seat: Seat, plan: CeremonyPlan) -> bool:
     return view.value(old_key(plan.key_id)).certificate == plan.certificate != ""
 
 
-def _replaces_imported(seat: Seat, plan: CeremonyPlan, before: EpochCertificate) -> bool:
+def _replaces_imported(seat: CeremonyFacts, plan: CeremonyPlan, before: EpochCertificate) -> bool:
     """Whether the plan follows the imported epoch, which this custodian lacks. A repair is impossible if that epoch is
     destroyed or lost."""
     topic = old_key(plan.key_id)
@@ -238,7 +240,7 @@ def _replaces_imported(seat: Seat, plan: CeremonyPlan, before: EpochCertificate)
     return imported.certificate == plan.certificate != "" and before.plan.epoch <= imported.epoch
 
 
-def _check_signers(seat: Seat, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:
+def _check_signers(seat: CeremonyFacts, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:
     """One operator can order an epoch. A change that is not proven harmless needs the operators' threshold."""
     changed = needs_threshold(before, plan) if plan.ordered_by is OrderedBy.OPERATORS else ()
     needed = seat.roster.operator_threshold
@@ -253,7 +255,7 @@ def _check_signers(seat: Seat, plan: CeremonyPlan, before: CeremonyPlan, signers
         )
 
 
-def _check_rotates(seat: Seat, plan: CeremonyPlan, before: CeremonyPlan, newest: EpochRow) -> None:
+def _check_rotates(seat: CeremonyFacts, plan: CeremonyPlan, before: CeremonyPlan, newest: EpochRow) -> None:
     # A rotation needs the seeds of the epoch before it.
     if newest.state != ACTIVE:
         raise StateError(
@@ -285,7 +287,7 @@ def _check_rotates(seat: Seat, plan: CeremonyPlan, before: CeremonyPlan, newest:
     check_order(plan, before, seat.now(), activated_at=before.created_at, retired_at=newest.retired_at)
 
 
-def stale(seat: Seat, plan: CeremonyPlan) -> StateError:
+def stale(seat: CeremonyFacts, plan: CeremonyPlan) -> StateError:
     """The error for a plan that names a newer epoch than this custodian has."""
     newest = seat.keystore.newest_epoch(plan.key_id)
     return StateError(

@@ -17,10 +17,10 @@ from collections.abc import Iterable
 
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
-from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, Kind
+from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, CeremonyKind
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.policy.facts import custodian_entity
-from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
 from keyquorum_custodian.decide.records import EpochRow
 from keyquorum_custodian.decide.release.policy import Policies
 
@@ -28,13 +28,13 @@ from keyquorum_custodian.decide.release.policy import Policies
 class OwnPolicy:
     """Checks plans against this custodian's policies, when a ceremony is proposed and again before each new step."""
 
-    def __init__(self, policy: Policies, seat: Seat) -> None:
+    def __init__(self, policy: Policies, seat: CeremonyFacts) -> None:
         self._policy = policy
         self._seat = seat
 
     def check(self, plan: CeremonyPlan, signers: Iterable[str]) -> None:
-        """Raises the errors of :meth:`PolicySeat.decide`: ``POLICY`` with the policy that denied, or because no policy
-        permits the plan."""
+        """Raises the errors of :meth:`PolicyDecisionPoint.decide`: ``POLICY`` with the policy that denied, or because
+        no policy permits the plan."""
         operators = tuple(signers)
         for each in self._newcomers(plan, self._before(plan) if plan.kind in MAKING else None):
             self._policy_in_force().check_enrolment(
@@ -43,7 +43,7 @@ class OwnPolicy:
         if plan.kind in MAKING and not plan.is_first:
             ended = self._seat.predecessor(plan)
             self._check_end("rotate", plan, plan.epoch - 1 if ended is None else ended.plan.epoch, ended, operators)
-        elif plan.kind is Kind.DESTROY:
+        elif plan.kind is CeremonyKind.DESTROY:
             certified = self._certificate(self._seat.keystore.epoch(plan.key_id, plan.epoch))
             # A canary protects nothing, and each drill retires epochs. Only the certificate says that a key is one.
             if plan.ordered_by is OrderedBy.POLICY and certified is not None and certified.plan.policy.canary:
@@ -104,7 +104,7 @@ class OwnPolicy:
         earlier epoch, the result is empty: it then has no seeds of the key to protect.
         """
         seat = self._seat
-        if plan.kind is Kind.REPLACE:
+        if plan.kind is CeremonyKind.REPLACE:
             return [seat.roster.custodian(plan.target)]
         if before is None or before.plan.roster_digest == seat.roster_digest:
             return []

@@ -14,13 +14,13 @@ from collections.abc import Collection
 
 from keyquorum_core.ceremony.make import EpochCertificate, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_custodian.decide.ceremonies.seat import Seat
-from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRow, EpochRow, cannot_give
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
+from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRecordRow, EpochRow, cannot_give
 
 
-async def check_rebuilding(seat: Seat, plan: CeremonyPlan, envelope: bytes) -> None:
+async def check_rebuilding(seat: CeremonyFacts, plan: CeremonyPlan, envelope: bytes) -> None:
     """Check a new plan. ``envelope`` is the epoch certificate that the plan names.
 
     Raises ``CEREMONY``, ``KEY_STATE``, ``EXISTS``, ``UNSUPPORTED``, ``ROSTER``, ``SIGNATURE…``.
@@ -40,14 +40,14 @@ async def check_rebuilding(seat: Seat, plan: CeremonyPlan, envelope: bytes) -> N
     seat.require_not_erased(plan.key_id, plan.epoch)
     # A quorum of an earlier roster could invent an epoch.
     if not _is_older_than_ledger(seat, certificate):
-        seat.require_decided(certificate)
+        seat.require_committed(certificate)
     if plan.target == seat.me:
         await _check_lacks(seat, plan, row, certificate)
     else:
         await _check_holds(seat, plan, row, certificate)
 
 
-def _is_older_than_ledger(seat: Seat, certificate: EpochCertificate) -> bool:
+def _is_older_than_ledger(seat: CeremonyFacts, certificate: EpochCertificate) -> bool:
     """Whether the epoch can be from the time before the ledger decided."""
     plan = certificate.plan
     if seat.certificates.roster(plan.roster_digest).cluster_id:
@@ -56,11 +56,13 @@ def _is_older_than_ledger(seat: Seat, certificate: EpochCertificate) -> bool:
     return not first or plan.epoch < first
 
 
-def require_vouched(seat: Seat, row: CeremonyRow, certificate: EpochCertificate, givers: Collection[str]) -> None:
+def require_vouched(
+    seat: CeremonyFacts, row: CeremonyRecordRow, certificate: EpochCertificate, previous_owners: Collection[str]
+) -> None:
     """Check that an epoch that is not in the ledger is real. An honest custodian gives only what it holds."""
     if not _is_older_than_ledger(seat, certificate) or certificate.plan.roster_digest == seat.roster_digest:
         return
-    is_quorum = seat.quorum.is_qualified(set(givers) & set(seat.quorum.ids))
+    is_quorum = seat.quorum.is_qualified(set(previous_owners) & set(seat.quorum.ids))
     # If this custodian has missed a roster, replaced keys and corrupt custodians can be a quorum.
     if is_quorum and seat.is_imported(certificate):
         return
@@ -71,13 +73,15 @@ def require_vouched(seat: Seat, row: CeremonyRow, certificate: EpochCertificate,
         Reason.CEREMONY,
         f"epoch {row.epoch} of key {row.key_id} is from an earlier roster, and too few custodians vouch for it",
         expected=f"{needed}, or an order of the operators' threshold",
-        actual=f"gifts of {', '.join(sorted(givers)) or 'nobody'}",
+        actual=f"gifts of {', '.join(sorted(previous_owners)) or 'nobody'}",
         next_step=f"If the epoch is real, operators order: keyquorum key repair {row.key_id} --epoch {row.epoch}"
         f" --custodian {seat.me}",
     )
 
 
-async def _check_lacks(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
+async def _check_lacks(
+    seat: CeremonyFacts, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate
+) -> None:
     if row is None:
         return
     held = await seat.certificate_of(row)
@@ -98,7 +102,9 @@ async def _check_lacks(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, cer
     )
 
 
-async def _check_holds(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate) -> None:
+async def _check_holds(
+    seat: CeremonyFacts, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate
+) -> None:
     if row is None:
         raise StateError(
             Reason.KEY_STATE,
@@ -121,19 +127,19 @@ async def _check_holds(seat: Seat, plan: CeremonyPlan, row: EpochRow | None, cer
     # The coordinator could hide the roster that replaces the target's stolen keys.
     seat.require_current(seat.now())
     then = seat.certificates.certified(certificate, plan.target)
-    expected = Kind.REPAIR if then is not None and now.has_keys_of(then) else Kind.REPLACE
+    expected = CeremonyKind.REPAIR if then is not None and now.has_keys_of(then) else CeremonyKind.REPLACE
     # A repair needs no threshold of operators. It must not give seeds to a custodian with new keys.
     if plan.kind is not expected:
         raise RefusedError(
             Reason.CEREMONY,
-            f"{plan.target} is {'the' if expected is Kind.REPAIR else 'not the'} custodian that the epoch was"
+            f"{plan.target} is {'the' if expected is CeremonyKind.REPAIR else 'not the'} custodian that the epoch was"
             " certified with",
             expected=f"a plan to {expected} it",
             actual=f"a plan to {plan.kind} it",
-            next_step=f"Run `keyquorum key repair` {'without' if expected is Kind.REPAIR else 'with'} `--replace`.",
+            next_step=f"Run `keyquorum key repair` {'without' if expected is CeremonyKind.REPAIR else 'with'} `--replace`.",
         )
     # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
-    if plan.kind is Kind.REPLACE and not seat.has_decided_keys(plan.target):
+    if plan.kind is CeremonyKind.REPLACE and not seat.has_committed_keys(plan.target):
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
             f"the roster with the new keys of {plan.target} is not committed yet",

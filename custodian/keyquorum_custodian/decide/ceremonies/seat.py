@@ -12,8 +12,8 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.changes.cancellations import Ending, ceremony_topic
-from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.cancellations import CeremonyEnding, ceremony_topic
+from keyquorum_core.changes.epochs import EpochRange, key_topic
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_epoch, old_key
@@ -23,10 +23,10 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_custodian.decide import rosters
 from keyquorum_custodian.decide.records import (
     ApprovalRow,
-    CeremonyRow,
+    CeremonyRecordRow,
     EpochRow,
     HeldEpochs,
-    Restored,
+    RestoreStatus,
     require_not_erased,
 )
 from keyquorum_custodian.decide.views import Sources
@@ -36,7 +36,7 @@ T = TypeVar("T")
 _SMALL: Final = 1 << 16
 
 
-class Work(Protocol):
+class Offload(Protocol):
     """Calls a function that uses only its arguments, and returns its result or raises its error."""
 
     async def __call__(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
@@ -47,7 +47,7 @@ class Hashing(Protocol):
     def hashes(self) -> bool: ...
 
 
-class Records(Protocol):
+class KeystoreRecords(Protocol):
     """The keystore's records, without any secret. Nothing here changes them."""
 
     @property
@@ -67,23 +67,23 @@ class Records(Protocol):
     def seen_epoch(self, key_id: str) -> int: ...
     def unfinished_keys(self) -> int: ...
     def confirmed(self, key_id: str) -> Iterator[bytes]: ...
-    def live_ceremony(self, key_id: str, epoch: int) -> CeremonyRow | None: ...
-    def gifts_of(self, key_id: str) -> tuple[CeremonyRow, ...]: ...
+    def live_ceremony(self, key_id: str, epoch: int) -> CeremonyRecordRow | None: ...
+    def gifts_of(self, key_id: str) -> tuple[CeremonyRecordRow, ...]: ...
     def approval(self, request_id: str) -> ApprovalRow | None: ...
     def roster_payload(self, digest: str) -> bytes | None: ...
 
 
-class Certified(Protocol):
+class CertificateVerifier(Protocol):
     """Verifies certificates against the rosters that this custodian has accepted."""
 
-    async def open(self, envelope: bytes, work: Work = ...) -> EpochCertificate: ...
+    async def open(self, envelope: bytes, work: Offload = ...) -> EpochCertificate: ...
     def open_now(self, envelope: bytes) -> EpochCertificate: ...
     def certified(self, certificate: EpochCertificate, custodian: str) -> RosterCustodian | None: ...
     def roster(self, digest: str) -> Roster: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Seat:
+class CeremonyFacts:
     """The custodian ``me``. ``clock`` returns unix seconds. ``work`` runs slow parsers."""
 
     me: str
@@ -91,12 +91,12 @@ class Seat:
     roster_digest: str
     quorum: Quorum
     sources: Sources
-    keystore: Records
+    keystore: KeystoreRecords
     epochs: HeldEpochs
-    certificates: Certified
-    restore_state: Restored
+    certificates: CertificateVerifier
+    restore_state: RestoreStatus
     clock: Callable[[], float]
-    work: Work
+    work: Offload
     needing: Callable[[str, int, int], Sequence[object]]
     """Given a key, an epoch and the time: the owners whose notices keep that epoch."""
     require_current: Callable[[int], None]
@@ -131,10 +131,12 @@ class Seat:
         signed = map(peek_certificate, self.keystore.confirmed(plan.key_id))
         return next((each for each in signed if each.digest == plan.certificate), None)
 
-    def span(self, key_id: str) -> Span:
+    def span(self, key_id: str) -> EpochRange:
         """The key's epochs in any view."""
         spans = [each for each in self.sources.views().each(lambda view: view.value(key_topic(key_id))) if each.last]
-        return Span(min(each.first for each in spans), max(each.last for each in spans)) if spans else Span()
+        return (
+            EpochRange(min(each.first for each in spans), max(each.last for each in spans)) if spans else EpochRange()
+        )
 
     def imported(self, key_id: str) -> int:
         """The number of the epoch that the ledger has imported as the key's newest, or 0."""
@@ -150,12 +152,12 @@ class Seat:
         """The key's earlier epochs are retired, also if this custodian lacks that one."""
         return max(self.span(key_id).last, self.imported(key_id))
 
-    def endings(self, ceremony_id: str) -> list[Ending]:
+    def endings(self, ceremony_id: str) -> list[CeremonyEnding]:
         return self.sources.views().each(lambda view: view.value(ceremony_topic(ceremony_id)))
 
     def is_completed(self, ceremony_id: str) -> bool:
         """Whether any view has the outcome of a ceremony with this id."""
-        return Ending.COMPLETED in self.endings(ceremony_id)
+        return CeremonyEnding.COMPLETED in self.endings(ceremony_id)
 
     def require_not_erased(self, key_id: str, epoch: int) -> None:
         """Raises ``KEY_STATE``."""
@@ -165,7 +167,7 @@ class Seat:
         """Raises ``ROSTER`` if the ledger has replaced the installed roster."""
         self.sources.roster_views().require(lambda view: rosters.require_installed(view, self.roster))
 
-    def last_decided(self, key_id: str) -> int:
+    def last_committed(self, key_id: str) -> int:
         """The number of the key's last decided epoch, or 0."""
         topic = key_topic(key_id)
         return topic.read(self.sources.views().newest.decided(topic)).last
@@ -177,28 +179,28 @@ class Seat:
 
     def is_replaced(self, row: EpochRow) -> bool:
         """Whether a decided epoch has taken the place of this retired one."""
-        return self.last_decided(row.key_id) > row.epoch
+        return self.last_committed(row.key_id) > row.epoch
 
     def is_imported(self, certificate: EpochCertificate) -> bool:
         """Whether a decided import has this certificate from before the ledger's say."""
         topic = old_epoch(f"{certificate.plan.key_id}/{certificate.plan.epoch}")
         return topic.read(self.sources.views().newest.decided(topic)).certificate == certificate.digest
 
-    def has_decided_keys(self, name: str) -> bool:
+    def has_committed_keys(self, name: str) -> bool:
         """Whether the decided roster has this custodian with its present keys."""
         present = self.roster.custodian(name)
         decided = self.sources.views().newest.decided(ROSTER)
         custodians = peek_roster(decided.content).custodians if decided else ()
         return any(each.id == name and present.has_keys_of(each) for each in custodians)
 
-    def require_decided(self, certificate: EpochCertificate) -> None:
+    def require_committed(self, certificate: EpochCertificate) -> None:
         """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the decided part of the ledger."""
         index = self.sources.log.index_of(certificate.digest)
         # The certificate could be void, or known only to some custodians.
         if index is None:
             raise _undecided(certificate, "not a valid change here")
         # It could be in a fork of the ledger that the others never see.
-        if index >= self.sources.log.decided_size:
+        if index >= self.sources.log.committed_size:
             raise _undecided(certificate, "not committed yet")
 
 

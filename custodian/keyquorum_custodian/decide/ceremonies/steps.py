@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_date
-from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Kind
+from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, CeremonyKind
 from keyquorum_core.changes.cancellations import require_not_cancelled
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.times import between, moment
@@ -22,12 +22,18 @@ from keyquorum_custodian.decide.ceremonies.destroying import check_destroying
 from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
 from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
-from keyquorum_custodian.decide.ceremonies.seat import Seat
+from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
 from keyquorum_custodian.decide.permits import StepPermit
 
 
 async def check_plan_now(
-    seat: Seat, policy: OwnPolicy, plan: CeremonyPlan, signers: Sequence[str], certificate: bytes, *, known: bool
+    seat: CeremonyFacts,
+    policy: OwnPolicy,
+    plan: CeremonyPlan,
+    signers: Sequence[str],
+    certificate: bytes,
+    *,
+    known: bool,
 ) -> None:
     """``certificate`` is the one that a repair names. ``known``: this custodian has accepted the plan before."""
     check_standing(seat, plan, known=known)
@@ -46,7 +52,7 @@ async def check_plan_now(
     policy.check(plan, signers)
 
 
-def check_standing(seat: Seat, plan: CeremonyPlan, *, known: bool) -> None:
+def check_standing(seat: CeremonyFacts, plan: CeremonyPlan, *, known: bool) -> None:
     """The roster still counts, the plan is in date, and no view has its cancellation."""
     seat.require_newest_roster()
     # The coordinator could withhold the next roster, and have seeds given to the stolen keys that it replaces.
@@ -66,18 +72,18 @@ def check_standing(seat: Seat, plan: CeremonyPlan, *, known: bool) -> None:
         require_not_cancelled(ending)
 
 
-def permit_step(seat: Seat, plan: CeremonyPlan) -> StepPermit:
+def permit_step(seat: CeremonyFacts, plan: CeremonyPlan) -> StepPermit:
     """The last check, after :func:`check_plan_now` and the admin's approval.
 
     Raises :class:`UnavailableError`, so that a coordinator tries again, or rotates without this custodian."""
     log = seat.sources.log
     is_rotation = plan.kind in MAKING and not plan.is_first
     # Until this custodian has accepted a continuation, it lacks the restrictions that the old log had.
-    in_new_log = not log.decided_size and len(log.logs()) > 1
+    in_new_log = not log.committed_size and len(log.logs()) > 1
     # A false log could name a later epoch, so that a repair retires the real ones for good.
-    is_early_repair = plan.kind in REBUILDING and plan.target == seat.me and not log.decided_size
+    is_early_repair = plan.kind in REBUILDING and plan.target == seat.me and not log.committed_size
     is_gift = plan.kind in REBUILDING and plan.target != seat.me
-    if is_rotation or is_early_repair or is_gift or (plan.kind is Kind.DESTROY and in_new_log):
+    if is_rotation or is_early_repair or is_gift or (plan.kind is CeremonyKind.DESTROY and in_new_log):
         try:
             # The coordinator could hide a stricter policy. Unlike an erasure, a certificate does not name it.
             seat.require_current(seat.now())

@@ -18,7 +18,7 @@ from keyquorum_custodian.decide.views import Sources
 T = TypeVar("T")
 
 
-class Control:
+class NameControl:
     """Methods raise as those of :class:`Names`."""
 
     def __init__(self, files: OwnerFiles, sources: Sources) -> None:

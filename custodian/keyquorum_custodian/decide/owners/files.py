@@ -32,7 +32,7 @@ class OwnerFiles(Protocol):
     def for_drills(self, name: str) -> bool: ...
 
 
-class Requests(Protocol):
+class JoinRequests(Protocol):
     """The requests to join that this custodian has seen, by their digests."""
 
     def is_known(self, digest: str) -> bool: ...

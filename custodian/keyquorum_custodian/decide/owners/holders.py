@@ -15,11 +15,11 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import document_topic
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_custodian.decide.owners.files import Requests
+from keyquorum_custodian.decide.owners.files import JoinRequests
 from keyquorum_custodian.decide.views import View
 
 
-class Entry(NamedTuple):
+class NameHolding(NamedTuple):
     """A request got a name from the list with this leaf and version. In a lost log the leaf is 0."""
 
     request: str
@@ -36,11 +36,11 @@ def listings(view: View, name: str) -> list[InForce]:
     return [*view.history(first_named(name)), *view.history(renamed(name))]
 
 
-def possible_entries(view: View, name: str, fingerprint: str, requests: Requests) -> list[Entry]:
+def possible_entries(view: View, name: str, fingerprint: str, requests: JoinRequests) -> list[NameHolding]:
     """The name's entries that may have this identity, without those that had ended at the last ``owner add``."""
     marks = listings(view, name)
     marks += [each for each in map(view.entry, (first_named(name), renamed(name))) if each and each not in marks]
-    entries = [Entry(renamed(name).read(each), each.index, _version_of(view, each)) for each in marks]
+    entries = [NameHolding(renamed(name).read(each), each.index, _version_of(view, each)) for each in marks]
     if not entries:
         return []
     members, request = requests.added(name)
@@ -48,7 +48,7 @@ def possible_entries(view: View, name: str, fingerprint: str, requests: Requests
     if leaf is not None:
         version = _version_at(view, leaf)
         entries = [each for each in entries if not each.is_before(leaf, version)]
-        entries = [Entry(request, leaf, version), *entries] if request else entries
+        entries = [NameHolding(request, leaf, version), *entries] if request else entries
     return [each for each in entries if not requests.is_known(each.request) or requests.of(each.request) == fingerprint]
 
 

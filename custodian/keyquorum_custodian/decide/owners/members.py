@@ -14,7 +14,7 @@ from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_custodian.decide.documents import Accepted
-from keyquorum_custodian.decide.owners.files import Requests
+from keyquorum_custodian.decide.owners.files import JoinRequests
 from keyquorum_custodian.decide.owners.holders import possible_entries
 from keyquorum_custodian.decide.views import View
 
@@ -40,7 +40,7 @@ def _require_in(members: Accepted[frozenset[tuple[str, str]]] | None, name: str,
         )
 
 
-def require_not_removed(view: View, name: str, identity: PublicIdentity, requests: Requests) -> None:
+def require_not_removed(view: View, name: str, identity: PublicIdentity, requests: JoinRequests) -> None:
     """For an owner whom the admin has added. Raises :class:`RefusedError` (``UNKNOWN_OWNER``)."""
     members = view.last(ADMITTED)
     entries = possible_entries(view, name, identity.fingerprint, requests) if members else []

@@ -16,7 +16,7 @@ from keyquorum_core.ceremony.states import PLAN_SKEW
 from keyquorum_core.changes.standing import renamed
 from keyquorum_core.changes.transfers import recovered, retired, steps_from, transfer_topic, transferred
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_custodian.decide.owners.files import AddedByAdmin, Requests
+from keyquorum_custodian.decide.owners.files import AddedByAdmin, JoinRequests
 from keyquorum_custodian.decide.owners.holders import listings, possible_entries
 from keyquorum_custodian.decide.owners.names import Names, not_inherited
 from keyquorum_custodian.decide.records import Epoch
@@ -37,7 +37,7 @@ class NameKeys:
     """The rule for one view. Identities are fingerprints here."""
 
     names: Names
-    requests: Requests
+    requests: JoinRequests
     added: AddedByAdmin
 
     def require(self, name: str, epoch: Epoch, *, was_absent: bool = False) -> None:
@@ -62,7 +62,7 @@ class NameKeys:
             raise not_inherited(name, epoch, why, advice)
         by_operators = [mark for step, mark in steps if step.by_operators]
         # A new log could have an owner's step in place of the operators' one.
-        if (last := self.names.view.entry(recovered(name))) is not None and not self.names.view.is_decided(last):
+        if (last := self.names.view.entry(recovered(name))) is not None and not self.names.view.is_committed(last):
             by_operators.append(last)
         for mark in by_operators:
             self.names.require_recoverable(name, epoch, mark)
@@ -71,7 +71,7 @@ class NameKeys:
         """The holder of the epoch with this leaf and date. None if nothing is known about the name."""
         chains = self._chains(name)
         marks = [_Mark(each.index, renamed(name).read(each)) for each in listings(self.names.view, name)]
-        heir = self._other_heir(name, made, chains)
+        heir = self._other_new_owner(name, made, chains)
         added = self.added.of(name)
         in_ledger = heir or self._listed(name, made, marks, chains)
         if added is None or date > added.until or in_ledger == added.fingerprint:
@@ -95,7 +95,7 @@ class NameKeys:
         topic = transferred(name)
         return [_Mark(each.index, topic.read(each)) for each in self.names.view.history(topic)]
 
-    def _other_heir(self, name: str, leaf: int, chains: list[_Mark]) -> str | None:
+    def _other_new_owner(self, name: str, leaf: int, chains: list[_Mark]) -> str | None:
         """The owner with another name that controlled this one at the leaf."""
         if (chain := _last_before(chains, leaf)) is None:
             return None

@@ -18,16 +18,16 @@ from dataclasses import dataclass
 
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.transfers import (
-    Step,
-    Transfer,
+    CompletedTransfer,
+    OwnerTransfer,
     follow,
     retired_error,
     steps_from,
     transfer_topic,
     transferred,
-    walk_givers,
     walk_holders,
     walk_inheritance,
+    walk_previous_owners,
 )
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -36,9 +36,9 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.owners.files import OwnerFiles
 from keyquorum_custodian.decide.records import Epoch
-from keyquorum_custodian.decide.views import View, undecided
+from keyquorum_custodian.decide.views import View, pending_change
 
-_Steps = Sequence[tuple[Step, InForce]]
+_Steps = Sequence[tuple[CompletedTransfer, InForce]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Names:
     def identity(self, name: str) -> PublicIdentity:
         """The one identity that may sign for this name. Raises ``UNKNOWN_OWNER`` and ``LEDGER_UNWITNESSED``."""
         steps = self.steps_of(name)
-        self._require_decided(steps)
+        self._require_committed(steps)
         last = steps[-1][0] if steps else None
         known = self.person(name if last is None else last.heir)
         # A later owner can get the heir's name.
@@ -80,7 +80,7 @@ class Names:
         steps = self.steps_of(name)
         if not steps or (steps[-1][0].heir, steps[-1][0].heir_fingerprint) != (name, identity.fingerprint):
             return False
-        self._require_decided(steps)
+        self._require_committed(steps)
         known = self.files.identity(name)
         return known != identity and self.leads_to(known.fingerprint, identity.fingerprint)
 
@@ -95,7 +95,7 @@ class Names:
             # Anyone can make a document with its own keys and a known owner's name.
             if not self.has_held(name, identity) or steps[-1][0].heir_fingerprint != present.fingerprint:
                 raise of_another(name, identity, present)
-            self._require_decided(steps)
+            self._require_committed(steps)
         # A thief of the owner's key could write grants.
         revocations.require_standing("owner", present.fingerprint)
 
@@ -160,7 +160,7 @@ class Names:
         steps = self._steps(earlier) if earlier else []
         if not steps or steps[-1][0].heir_fingerprint != later:
             return []
-        self._require_decided(steps)
+        self._require_committed(steps)
         return steps
 
     def chains(self, name: str, heir: str = "") -> list[list[PublicIdentity]]:
@@ -170,8 +170,8 @@ class Names:
     def holders(self, name: str) -> list[PublicIdentity]:
         """The identity that controls this name, and the retired ones before it in the name's chains."""
         present = self.identity(name)
-        givers = follow(walk_givers(name, present.fingerprint), self.view.entry)
-        return [present, *self._retired_in(givers)]
+        previous_owners = follow(walk_previous_owners(name, present.fingerprint), self.view.entry)
+        return [present, *self._retired_in(previous_owners)]
 
     def rivals(self, name: str, signer: PublicIdentity) -> list[tuple[PublicIdentity, int]]:
         """The holders that could have this name while their commands did not reach what ``signer`` has signed. Each
@@ -199,7 +199,7 @@ class Names:
 
     def _retired_in(self, chain: Sequence[str]) -> list[PublicIdentity]:
         transfers = (self.view.entry(transfer_topic(each)) for each in chain)
-        return [Transfer.read(peek_bulletin(each.content)).identity for each in transfers if each is not None]
+        return [OwnerTransfer.read(peek_bulletin(each.content)).identity for each in transfers if each is not None]
 
     def _steps_from(self, identity: PublicIdentity) -> _Steps:
         return self._steps(identity.fingerprint)
@@ -207,10 +207,10 @@ class Names:
     def _steps(self, fingerprint: str) -> _Steps:
         return steps_from(fingerprint, self.view.entry)
 
-    def _require_decided(self, steps: _Steps) -> None:
+    def _require_committed(self, steps: _Steps) -> None:
         for step, mark in steps:
-            if not self.view.is_decided(mark):
-                raise undecided(f"the transfer of {step.owner}")
+            if not self.view.is_committed(mark):
+                raise pending_change(f"the transfer of {step.owner}")
 
 
 def of_another(name: str, identity: PublicIdentity, present: PublicIdentity) -> RefusedError:

@@ -24,8 +24,8 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_custodian.decide.owners.control import Control
-from keyquorum_custodian.decide.owners.files import Requests
+from keyquorum_custodian.decide.owners.control import NameControl
+from keyquorum_custodian.decide.owners.files import JoinRequests
 from keyquorum_custodian.decide.owners.holders import possible_entries
 from keyquorum_custodian.decide.views import View
 
@@ -33,7 +33,7 @@ from keyquorum_custodian.decide.views import View
 class TeamMembers:
     """``require_signer`` raises an error for a fingerprint that may be revoked."""
 
-    def __init__(self, control: Control, requests: Requests, require_signer: Callable[[str], None]) -> None:
+    def __init__(self, control: NameControl, requests: JoinRequests, require_signer: Callable[[str], None]) -> None:
         self._sources = control.sources
         self._changes = control.sources.log
         self._owners = control.files

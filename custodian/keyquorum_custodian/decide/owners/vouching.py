@@ -13,23 +13,23 @@ from collections.abc import Callable
 
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.transfers import Transfer, acceptance_topic, open_transfer, require_accepted, retired
+from keyquorum_core.changes.transfers import OwnerTransfer, acceptance_topic, open_transfer, require_accepted, retired
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.decide.owners.control import Control
-from keyquorum_custodian.decide.owners.files import Requests
+from keyquorum_custodian.decide.owners.control import NameControl
+from keyquorum_custodian.decide.owners.files import JoinRequests
 from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.views import View
 
 
-class Vouching:
+class TransferVouching:
     """Its checks raise :class:`RefusedError`. ``revocations`` returns those that count now."""
 
-    def __init__(self, control: Control, requests: Requests, revocations: Callable[[], Revocations]) -> None:
+    def __init__(self, control: NameControl, requests: JoinRequests, revocations: Callable[[], Revocations]) -> None:
         self._control = control
         self._files = control.files
         self._sources = control.sources
@@ -44,7 +44,7 @@ class Vouching:
 
     def check_continue(self, change: Bulletin) -> None:
         """The count so far is still good."""
-        transfer = Transfer.read(change)
+        transfer = OwnerTransfer.read(change)
         # The heir could wait until the name's next owner has left, and get that owner's keys.
         self.require_no_third(transfer)
         if transfer.heir != transfer.owner:  # otherwise the heir's own request is listed before its keys come
@@ -65,10 +65,10 @@ class Vouching:
 
     def words(self, change: Bulletin) -> str:
         is_accepted = self._sources.views().newest.has(acceptance_topic(change.digest))
-        return Transfer.read(change).words() + ("" if is_accepted else ", not accepted by the new owner yet")
+        return OwnerTransfer.read(change).words() + ("" if is_accepted else ", not accepted by the new owner yet")
 
-    def _verified(self, change: Bulletin) -> Transfer:
-        transfer = Transfer.read(change)
+    def _verified(self, change: Bulletin) -> OwnerTransfer:
+        transfer = OwnerTransfer.read(change)
         # The coordinator could let the list of members expire, so that every name looks free.
         self._sources.views(ADMITTED).require(lambda view: view.document(ADMITTED))
         if transfer.by_operators:
@@ -77,7 +77,7 @@ class Vouching:
             self._sources.roster_views().require(lambda view: open_transfer(content, view.roster))
         return transfer
 
-    def require_credible(self, transfer: Transfer) -> None:
+    def require_credible(self, transfer: OwnerTransfer) -> None:
         """This custodian knows the names in a transfer as those of its identities."""
         name = transfer.owner
         known = self._files.in_files()
@@ -100,7 +100,7 @@ class Vouching:
         elif self._control.identity(name) != transfer.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{name} has another identity")
 
-    def _is_repeated(self, transfer: Transfer) -> bool:
+    def _is_repeated(self, transfer: OwnerTransfer) -> bool:
         topic = retired(transfer.identity.fingerprint)
         marks = self._sources.views().latest.each(lambda view: view.entry(topic))
         return any(mark and topic.read(mark) == transfer.step and self._has_present_quorum(mark) for mark in marks)
@@ -118,17 +118,17 @@ class Vouching:
         said = {name for name, word in words.items() if views.newest.decided(word) or views.lost(word)}
         return roster.quorum_of().is_qualified(said)
 
-    def require_no_third(self, transfer: Transfer) -> None:
+    def require_no_third(self, transfer: OwnerTransfer) -> None:
         """No one but the two identities in a transfer controls its name."""
         self._sources.views().latest.require(lambda view: _require_no_third(Names(view, self._files), transfer))
 
-    def require_no_listed_third(self, transfer: Transfer) -> None:
+    def require_no_listed_third(self, transfer: OwnerTransfer) -> None:
         """Each listed request with the name of an owner's own transfer is known as the giver's or the heir's. The
         operators' transfer gives only recoverable keys."""
         if not transfer.by_operators:
             self._sources.views(ADMITTED).latest.require(lambda view: self._require_no_listed_third(view, transfer))
 
-    def _require_no_listed_third(self, view: View, transfer: Transfer) -> None:
+    def _require_no_listed_third(self, view: View, transfer: OwnerTransfer) -> None:
         name = transfer.owner
         members = view.last(ADMITTED)
         requests = {request for listed, request in (members.value if members else ()) if listed == name}
@@ -148,7 +148,7 @@ class Vouching:
         return self._requests.by_admin(request)
 
 
-def _require_no_third(names: Names, transfer: Transfer) -> None:
+def _require_no_third(names: Names, transfer: OwnerTransfer) -> None:
     present: PublicIdentity | None
     try:
         present = names.identity(transfer.owner)

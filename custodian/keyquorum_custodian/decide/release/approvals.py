@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from keyquorum_core.changes.approvals import Approval, Asker, approved
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.policy.facts import Approvals, JobFacts
+from keyquorum_core.policy.facts import ApprovalFacts, JobFacts
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.views import View
 
@@ -31,7 +31,7 @@ class Approvers:
     payload_sha256: str
     now: int
 
-    def among(self, view: View, job: JobFacts, people: Collection[str]) -> tuple[frozenset[str], list[Approvals]]:
+    def among(self, view: View, job: JobFacts, people: Collection[str]) -> tuple[frozenset[str], list[ApprovalFacts]]:
         """Those of these people whom a refusal may tell the caller to ask, and the approvals so far."""
         return frozenset(name for name in people if not self._is_asking(name)), self.find(view, job, people)
 
@@ -41,7 +41,7 @@ class Approvers:
         except KeyquorumError:
             return False
 
-    def find(self, view: View, job: JobFacts, people: Collection[str]) -> list[Approvals]:
+    def find(self, view: View, job: JobFacts, people: Collection[str]) -> list[ApprovalFacts]:
         """The approvals of these people, in one group for each reason."""
         scopes = self.asker.for_document(self.payload_sha256), self.asker.for_period(job.key, job.classification)
         by_reason: dict[str, dict[str, str]] = defaultdict(dict)
@@ -52,7 +52,7 @@ class Approvers:
                 if (approval := self._in_force(view, name, identity, scope)) is not None:
                     # One person could be a member under two names.
                     by_reason[approval.reason].setdefault(identity.fingerprint, name)
-        return [Approvals(tuple(names.values()), reason) for reason, names in sorted(by_reason.items())]
+        return [ApprovalFacts(tuple(names.values()), reason) for reason, names in sorted(by_reason.items())]
 
     def _approver(self, name: str) -> PublicIdentity | None:
         try:
@@ -71,7 +71,7 @@ class Approvers:
         if mark is None:
             return None
         # An approval in a fork could open a key, and then vanish from the ledger.
-        if not view.is_decided(mark):  # check
+        if not view.is_committed(mark):  # check
             return None
         approval = Approval.of(mark.content)
         # An approval under one name must not count for another name with the same keys.

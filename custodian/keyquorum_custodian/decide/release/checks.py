@@ -34,25 +34,25 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job import manifest
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.ledger import merkle
-from keyquorum_core.policy.engine import Decision
+from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import DataFacts
 from keyquorum_core.release.key_request import KeyRequest, open_job_request, peek_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide import rosters
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.name_keys import NameKeys
 from keyquorum_custodian.decide.permits import Data, ReleasePermit
-from keyquorum_custodian.decide.records import Epoch, Held
+from keyquorum_custodian.decide.records import Epoch, EpochWithSeeds
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.decide.release.data_sets import DataSets, OpenedKeys
-from keyquorum_custodian.decide.release.delegates import Delegates, require_allowed
+from keyquorum_custodian.decide.release.delegates import DelegateChecks, require_allowed
 from keyquorum_custodian.decide.release.job_starts import StartRule
 from keyquorum_custodian.decide.release.leaf import check_names_recipient, check_names_request, check_size
 from keyquorum_custodian.decide.release.leases import LeaseRule
-from keyquorum_custodian.decide.release.own import Own
+from keyquorum_custodian.decide.release.own import CustodianState
 from keyquorum_custodian.decide.release.policy import Policies
-from keyquorum_custodian.decide.release.request import Request, Verified, is_service
+from keyquorum_custodian.decide.release.request import ShareRequest, VerifiedRequest, is_service
 from keyquorum_custodian.decide.release.rights import Rights
 from keyquorum_custodian.decide.release.runs import RunRule
 from keyquorum_custodian.decide.release.slots import check_slots
@@ -64,18 +64,18 @@ _KEPT_MANIFESTS: Final = 512
 class _Case:
     """One request. Each check stores its results here for the later ones."""
 
-    request: Request
+    request: ShareRequest
     now: int
     ledger_error: KeyquorumError | None
-    verified: Verified = field(init=False)
-    leaf: Leaf = field(init=False)
+    verified: VerifiedRequest = field(init=False)
+    leaf: ReleaseEntry = field(init=False)
     leaf_hash: bytes = field(init=False)
     revocations: Revocations = field(init=False)
-    epoch: Held = field(init=False)
+    epoch: EpochWithSeeds = field(init=False)
     delegation: Delegation | None = None
     recipient: bytes = field(init=False)
     appraisal: Appraisal | None = None
-    decision: Decision = field(init=False)
+    decision: CedarDecision = field(init=False)
     data: Data = field(init=False)
     is_counted: bool = True
     gives_contributions: bool = True
@@ -85,9 +85,9 @@ class _Case:
 class Checks:
     """One custodian's checks. ``drill`` can refuse a canary's release, and never allows one."""
 
-    own: Own
-    control: Control
-    delegates: Delegates
+    own: CustodianState
+    control: NameControl
+    delegates: DelegateChecks
     starts: StartRule
     leases: LeaseRule
     policy: Policies
@@ -97,9 +97,9 @@ class Checks:
     drill: Callable[[Epoch], object]
     slots: Callable[..., None] = check_slots
     opened_keys: OpenedKeys = field(default_factory=OpenedKeys)
-    _manifests: Cache[bytes, Verified] = field(default_factory=lambda: Cache(_KEPT_MANIFESTS))
+    _manifests: Cache[bytes, VerifiedRequest] = field(default_factory=lambda: Cache(_KEPT_MANIFESTS))
 
-    def permit(self, request: Request, now: int, ledger_error: KeyquorumError | None) -> ReleasePermit:
+    def permit(self, request: ShareRequest, now: int, ledger_error: KeyquorumError | None) -> ReleasePermit:
         """Raises the error of the first failed check, with ``check`` in its details.
 
         ``ledger_error`` says why this custodian has refused the request's checkpoint, or has not read all its leaves.
@@ -138,7 +138,7 @@ class Checks:
         for engine, _ in self.policy.all_in_force():
             self.own.withdrawn.require_unlisted("policy", engine.bundle_digest)
 
-    def served(self, owner: str, key_id: str, number: int) -> Held:
+    def served(self, owner: str, key_id: str, number: int) -> EpochWithSeeds:
         """The epoch, if this custodian serves it to this owner."""
         # A restored custodian could serve an epoch that the others have destroyed.
         self.own.restored.require_served(key_id, number)
@@ -150,7 +150,7 @@ class Checks:
     def require_kind_of_key(self, owner: str, epoch: Epoch) -> None:
         require_kind_of_key(self.control, owner, epoch)
 
-    def require_holder(self, owner: str, epoch: Held) -> None:
+    def require_holder(self, owner: str, epoch: EpochWithSeeds) -> None:
         """This owner may get the keys that depend on its name alone."""
         own = self.own
         was_absent = own.id in epoch.absent
@@ -180,7 +180,7 @@ class Checks:
             verified = None
         if verified is None:
             claimed = peek_request(case.request.manifest).document
-            verified = Verified.open(case.request.manifest, self._owner_of(claimed))
+            verified = VerifiedRequest.open(case.request.manifest, self._owner_of(claimed))
             self._manifests[digest] = verified
         case.verified = verified
 
@@ -190,9 +190,9 @@ class Checks:
             return claimed.owner_identity
         return self.control.identity(claimed.owner)
 
-    def _check_leaf(self, case: _Case) -> None:
+    def _check_ledger_entry(self, case: _Case) -> None:
         """The leaf names the job, manifest, evidence, key and epoch of this request, and its time is the present."""
-        case.leaf = leaf = Leaf.parse(case.request.leaf)
+        case.leaf = leaf = ReleaseEntry.parse(case.request.leaf)
         case.leaf_hash = merkle.leaf_hash(case.request.leaf)
         verified = case.verified
         check_names_request(
@@ -399,7 +399,7 @@ class Checks:
                 facts = DataFacts.of(header.description)
                 self.policy.check_data(facts, verified.facts, worker, self._approvers(case), case.revocations)
 
-    def _may_have_named_keys(self, request: KeyRequest, epoch: Held) -> bool:
+    def _may_have_named_keys(self, request: KeyRequest, epoch: EpochWithSeeds) -> bool:
         try:
             self.require_holder(request.owner, epoch)
         except KeyquorumError:
@@ -453,10 +453,10 @@ class Checks:
             self.runs.require_left(grant, *run)
         for grant in limited:
             # In forks of the ledger, a coordinator could spend the last run many times.
-            self.runs.require_decided(grant, *run)
+            self.runs.require_committed(grant, *run)
 
 
-def require_kind_of_key(control: Control, owner: str, epoch: Epoch) -> None:
+def require_kind_of_key(control: NameControl, owner: str, epoch: Epoch) -> None:
     """Canary keys are only for the owners of drills, and those owners get no other keys. Raises ``CANARY``."""
     # The coordinator holds the key of the drills' owner. It must not reach real keys with it.
     if control.files.for_drills(owner) is not epoch.policy.canary:
@@ -478,7 +478,7 @@ CHECKS: Final[tuple[tuple[str, Callable[[Checks, _Case], None]], ...]] = (
     ("standing", Checks._check_standing),
     ("roster", Checks._check_roster),
     ("manifest", Checks._check_manifest),
-    ("leaf", Checks._check_leaf),
+    ("leaf", Checks._check_ledger_entry),
     ("revocation", Checks._check_revocation),
     ("window", Checks._check_window),
     ("key", Checks._check_key),

@@ -24,9 +24,9 @@ from keyquorum_core.datasets.parts import DataInput, inputs_digest, job_inputs
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import DATA_PURPOSE, Manifest, sealed_for
 from keyquorum_core.release.key_request import KeyRequest
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.permits import Data
 from keyquorum_custodian.decide.release.leaf import LEAF_SKEW
@@ -150,7 +150,7 @@ def require_authentic(names: Names, header: DataSetHeader, revocations: Revocati
 class DataSets:
     """Checks what can change between two requests."""
 
-    def __init__(self, control: Control, epochs: DataEpochs, rights: Rights) -> None:
+    def __init__(self, control: NameControl, epochs: DataEpochs, rights: Rights) -> None:
         self._control = control
         self.epochs = epochs
         self._rights = rights
@@ -234,7 +234,7 @@ class OpenedKeys:
         if leaf_hash in self._opened and self._opened[leaf_hash][0] != data.digest:
             raise RefusedError(Reason.LEAF, "this ledger entry has already opened the key of another job")
 
-    def note(self, leaf: Leaf, leaf_hash: bytes, data: Data, now: int) -> None:
+    def note(self, leaf: ReleaseEntry, leaf_hash: bytes, data: Data, now: int) -> None:
         if leaf.recipient != "owner" or all(header.description.layout != "job" for header, _ in data.sets):
             return
         while self._opened and next(iter(self._opened.values()))[1] < now:

@@ -37,13 +37,13 @@ from keyquorum_core.workloads import (
     read_token,
     sealing_info,
 )
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.views import View
 
 _NO_ISSUERS: Final = Issuers({})
 
 
-class Delegates:
+class DelegateChecks:
     """Decides who may act for an owner. ``own_key`` returns the key to which workloads seal tokens.
 
     ``fetched`` returns the newest verified key set of an issuer's fetcher.
@@ -52,7 +52,7 @@ class Delegates:
     def __init__(
         self,
         custodian_id: str,
-        control: Control,
+        control: NameControl,
         own_key: Callable[[], RecipientKey],
         fetched: Callable[[Issuer], IssuerKeys | None],
     ) -> None:
@@ -173,7 +173,7 @@ def require_allowed(delegation: Delegation, signed: Manifest | KeyRequest, heade
         delegation.require_action(delegations.ENCRYPT if signed.new_data else delegations.DECRYPT)
         delegation.require_name(signed.name)
     elif headers:
-        _require_opening(delegation, headers[0])
+        _require_key_commitment(delegation, headers[0])
     else:
         # The key that encrypts also decrypts.
         delegation.require_action(delegations.DECRYPT)
@@ -192,7 +192,7 @@ def _require_job(delegation: Delegation, signed: Manifest, headers: list[DataSet
         delegation.require_name(about.name)
 
 
-def _require_opening(delegation: Delegation, header: DataSetHeader) -> None:
+def _require_key_commitment(delegation: Delegation, header: DataSetHeader) -> None:
     """The request has the header's key and classification."""
     if header.description.layout == "job":
         delegation.require_action(delegations.RESULTS)

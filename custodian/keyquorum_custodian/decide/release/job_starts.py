@@ -24,10 +24,10 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.times import moment
-from keyquorum_custodian.decide.records import Held
-from keyquorum_custodian.decide.release.own import Witnessed
-from keyquorum_custodian.decide.release.request import FirstLeaf
-from keyquorum_custodian.decide.views import Log
+from keyquorum_custodian.decide.records import EpochWithSeeds
+from keyquorum_custodian.decide.release.own import AcceptedCheckpoints
+from keyquorum_custodian.decide.release.request import FirstEntry
+from keyquorum_custodian.decide.views import ChangeLog
 
 START_GRACE: Final = 300
 """Grace period in seconds: jobs may still begin on an epoch after it was retired, because owners learn of the next one
@@ -52,7 +52,7 @@ class StartRule(ABC):
     _closed_late: set[tuple[str, int]]
     """Those of them whose size this custodian has learned late."""
 
-    def __init__(self, changes: Log, witness: Witnessed) -> None:
+    def __init__(self, changes: ChangeLog, witness: AcceptedCheckpoints) -> None:
         self._changes = changes
         self._witness = witness
         self._retirements: dict[tuple[str, int], _Retirement | None] = {}
@@ -62,7 +62,7 @@ class StartRule(ABC):
         """Whether this custodian released the job's key to the owner or to a worker by ``deadline``."""
 
     def require_in_time(
-        self, epoch: Held, job_id: str, signed: Manifest, subject: bytes, first: FirstLeaf, now: int
+        self, epoch: EpochWithSeeds, job_id: str, signed: Manifest, subject: bytes, first: FirstEntry, now: int
     ) -> None:
         """Raise ``KEY_STATE`` unless the epoch is active, or the job began in time. ``subject`` is the digest of
         ``signed``.
@@ -106,7 +106,7 @@ class StartRule(ABC):
                 epoch, deadline, f"a first ledger entry with index {first.inclusion.index}, not below {size}"
             )
 
-    def require_possible(self, epoch: Held, job_id: str, signed: Manifest, subject: bytes) -> None:
+    def require_possible(self, epoch: EpochWithSeeds, job_id: str, signed: Manifest, subject: bytes) -> None:
         """For a status: raise what :meth:`require_in_time` would, if a service's first leaf is from its signing."""
         if epoch.retired_at is None or self._answered(job_id, deadline := epoch.retired_at + START_GRACE):
             return
@@ -123,7 +123,7 @@ class StartRule(ABC):
                 next_step="Its owner runs `keyquorum service update DIR`.",
             )
 
-    def _was_listed(self, epoch: Held, signed: Manifest, subject: bytes, deadline: int) -> bool:
+    def _was_listed(self, epoch: EpochWithSeeds, signed: Manifest, subject: bytes, deadline: int) -> bool:
         """Whether this is a service that was in its owner's list when the ledger retired the epoch."""
         if signed.options.service is None or (retirement := self._retirement(epoch)) is None:
             return False
@@ -140,11 +140,11 @@ class StartRule(ABC):
                 return False
         return self._changes.before(listing.index + 1)[1] <= deadline
 
-    def _retired_in(self, epoch: Held) -> list[Log]:
+    def _retired_in(self, epoch: EpochWithSeeds) -> list[ChangeLog]:
         """The earlier logs in which this custodian has read a later epoch's certificate. This log may lack it."""
         return [log for log, _ in self._changes.logs()[:-1] if _is_retired(epoch, log, MAX_INTEGER)]
 
-    def _retirement(self, epoch: Held) -> _Retirement | None:
+    def _retirement(self, epoch: EpochWithSeeds) -> _Retirement | None:
         """The certificate that retired the epoch. It may be undecided."""
         if (where := (epoch.key_id, epoch.epoch)) in self._retirements:
             return self._retirements[where]
@@ -160,7 +160,7 @@ class StartRule(ABC):
         is_older = found is None and plan.epoch > epoch.epoch + 1 and plan.certificate != epoch.certificate_digest
         return self._retirements.setdefault(where, None if is_older else _Retirement(size, plan.created_at))
 
-    def _missed(self, epoch: Held) -> _Retirement | None:
+    def _missed(self, epoch: EpochWithSeeds) -> _Retirement | None:
         """The retirement, if this custodian may have learned of it or of the closing size late. It cannot tell that
         from a slow ceremony."""
         found = self._retirement(epoch)
@@ -173,12 +173,12 @@ class StartRule(ABC):
         return 0 if self._changes.is_repeated(retirement.index) else retirement.index
 
 
-def _is_retired(epoch: Held, log: Log, size: int) -> bool:
+def _is_retired(epoch: EpochWithSeeds, log: ChangeLog, size: int) -> bool:
     found = log.at(key_topic(epoch.key_id).tag, size)
     return found is not None and key_topic(epoch.key_id).read(found).last > epoch.epoch
 
 
-def _too_late(epoch: Held, deadline: int, actual: str) -> StateError:
+def _too_late(epoch: EpochWithSeeds, deadline: int, actual: str) -> StateError:
     return StateError(
         Reason.KEY_STATE,
         f"epoch {epoch.epoch} of key {epoch.key_id} is retired, and the job did not begin in time",

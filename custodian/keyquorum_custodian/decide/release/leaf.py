@@ -14,7 +14,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.release.clocks import compared
 from keyquorum_core.release.key_request import KeyRequest, delegate_sha256
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.times import between, moment
 
 LEAF_SKEW: Final = 120
@@ -22,7 +22,7 @@ LEAF_SKEW: Final = 120
 
 
 def check_names_request(
-    leaf: Leaf,
+    leaf: ReleaseEntry,
     signed: Manifest | KeyRequest,
     evidence: bytes,
     *,
@@ -40,7 +40,7 @@ def check_names_request(
     check_size("evidence", evidence, MAX_DOCUMENT_BYTES)
     data_sets: tuple[str, ...] = ()
     nodes = 1
-    evidence_sha256 = Leaf.NO_EVIDENCE
+    evidence_sha256 = ReleaseEntry.NO_EVIDENCE
     if evidence:
         evidence_sha256 = hashlib.sha256(evidence).hexdigest()
         if isinstance(signed, Manifest):
@@ -74,7 +74,7 @@ def check_names_request(
         )
 
 
-def check_names_recipient(leaf: Leaf, *, recipient_sha256: str, development: bool) -> None:
+def check_names_recipient(leaf: ReleaseEntry, *, recipient_sha256: str, development: bool) -> None:
     """Compares the leaf with what the gate has found out about the recipient. Raises ``RECIPIENT`` or ``LEAF``."""
     # The ledger must name the key that can read the share. Owners verify results by it.
     if leaf.recipient_sha256 != recipient_sha256:

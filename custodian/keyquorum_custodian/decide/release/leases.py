@@ -68,7 +68,7 @@ class Appraiser(Protocol):
     def drop(self, hardware: Collection[str]) -> Iterator[None]: ...
 
 
-class Quarantined(Protocol):
+class QuarantineList(Protocol):
     """The workers and the hardware that this custodian has caught."""
 
     def require_worker(self, recipient_sha256: str) -> None: ...
@@ -79,7 +79,7 @@ class LeaseRule(ABC):
     """The rule, without the storage of leases."""
 
     _appraisals: Appraiser
-    _quarantine: Quarantined
+    _quarantine: QuarantineList
 
     @abstractmethod
     def _held(self, job_id: str, recipient_sha256: str) -> tuple[Lease, Appraisal] | None:

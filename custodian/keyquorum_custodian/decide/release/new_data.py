@@ -15,14 +15,14 @@ from keyquorum_core.operators.previous_rules import previous_rules
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_custodian.decide.permits import EndorsementPermit
-from keyquorum_custodian.decide.records import Held
+from keyquorum_custodian.decide.records import EpochWithSeeds
 from keyquorum_custodian.decide.release.checks import Checks
-from keyquorum_custodian.decide.views import Log
+from keyquorum_custodian.decide.views import ChangeLog
 
 _LONGEST: Final = 366 * 86400
 
 
-def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> Held:
+def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> EpochWithSeeds:
     """The epoch, if it is active."""
     checks.own.restored.require_proved()
     checks.own.require_current(now)  # the epoch could have been retired
@@ -38,7 +38,7 @@ def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> Held:
     return epoch
 
 
-def permit_endorsement(checks: Checks, epoch: Held, certified: Quorum, now: int) -> EndorsementPermit:
+def permit_endorsement(checks: Checks, epoch: EpochWithSeeds, certified: Quorum, now: int) -> EndorsementPermit:
     """``certified`` is the rule in the epoch's certificate. Raises as :func:`for_new_data`, and ``QUORUM_RULE``."""
     for_new_data(checks, epoch.key_id, epoch.epoch, now)
     sources = checks.control.sources
@@ -59,11 +59,11 @@ def permit_endorsement(checks: Checks, epoch: Held, certified: Quorum, now: int)
     return EndorsementPermit(epoch, not_after)
 
 
-def _roster_in(log: Log, digest: str) -> Roster | None:
+def _roster_in(log: ChangeLog, digest: str) -> Roster | None:
     return None if log.index_of(digest) is None else peek_roster(log.content(digest))
 
 
-def _end_date(epoch: Held, now: int) -> int:
+def _end_date(epoch: EpochWithSeeds, now: int) -> int:
     """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now, unless it
     keeps epochs for less than an hour."""
     return now + min(max(epoch.policy.retain_seconds, SHORTEST_SECONDS), _LONGEST)

@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_custodian.decide.owners.files import AddedByAdmin, Requests
-from keyquorum_custodian.decide.records import Epoch, Held, HeldEpochs, Restored
+from keyquorum_custodian.decide.owners.files import AddedByAdmin, JoinRequests
+from keyquorum_custodian.decide.records import Epoch, EpochWithSeeds, HeldEpochs, RestoreStatus
 from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.decide.revocations import RevocationChecks
 
 
-class Witnessed(Protocol):
+class AcceptedCheckpoints(Protocol):
     """The checkpoints that this custodian has accepted. Each extends the one before it."""
 
     @property
@@ -46,18 +46,18 @@ class DataEpochs(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Own:
+class CustodianState:
     id: str
     epochs: HeldEpochs
-    restored: Restored
-    witness: Witnessed
+    restored: RestoreStatus
+    witness: AcceptedCheckpoints
     withdrawn: RevocationChecks
-    requests: Requests
+    requests: JoinRequests
     added: AddedByAdmin
     quota: Quota
     has_answered: Callable[[bytes], bool]
     """Whether a release with this leaf hash is recorded."""
     require_current: Callable[[int], None]
     """At this time, this custodian has read the whole ledger, and a deciding set has cosigned it recently."""
-    require_confirmed: Callable[[Held], None]
+    require_confirmed: Callable[[EpochWithSeeds], None]
     """The ledger has this epoch's certificate, or has imported it as its key's newest one."""

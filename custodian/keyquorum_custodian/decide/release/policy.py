@@ -1,4 +1,4 @@
-"""This custodian's own Cedar policies (docs/spec/policy.md). :class:`PolicySeat` in core makes each decision.
+"""This custodian's own Cedar policies (docs/spec/policy.md). :class:`PolicyDecisionPoint` in core makes each decision.
 
 Invariants:
 
@@ -16,19 +16,19 @@ from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.cache import Cache
 from keyquorum_core.operators.bulletin import BulletinKind
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
-from keyquorum_core.policy.engine import Decision, PolicyEngine
+from keyquorum_core.policy.engine import CedarDecision, PolicyEngine
 from keyquorum_core.policy.facts import (
     NEVER_INSPECTED,
     DataFacts,
+    DecidingRole,
     Entity,
     JobFacts,
     QuorumFacts,
-    Seat,
     WorkerFacts,
 )
 from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.policy.requests import Situation
-from keyquorum_core.policy.seat import PolicySeat, SteadyTime
+from keyquorum_core.policy.seat import PolicyDecisionPoint, SteadyTime
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.decide.views import Sources, View
@@ -42,7 +42,7 @@ _HOW_TO_INSTALL: Final = (
 )
 
 
-def policy_kinds(seat: Seat) -> tuple[BulletinKind[object], ...]:
+def policy_kinds(seat: DecidingRole) -> tuple[BulletinKind[object], ...]:
     """The kinds of bulletin for this custodian's policies and lists."""
     return (policy_kind(seat), EXPORT, SANCTIONS)
 
@@ -72,11 +72,11 @@ def worker_facts(appraisal: Appraisal, now: int = NEVER_INSPECTED) -> WorkerFact
 
 
 class _InView:
-    """The policy and the lists of one view, as a :class:`PolicySeat` reads them."""
+    """The policy and the lists of one view, as a :class:`PolicyDecisionPoint` reads them."""
 
     view: View
 
-    def __init__(self, seat: Seat) -> None:
+    def __init__(self, seat: DecidingRole) -> None:
         self._policy = policy_kind(seat)
 
     def engine(self) -> PolicyEngine | None:
@@ -89,26 +89,26 @@ class _InView:
 
 
 class Policies:
-    """Its methods raise the errors of :meth:`PolicySeat.decide`. A result is that of the accepted policy."""
+    """Its methods raise the errors of :meth:`PolicyDecisionPoint.decide`. A result is that of the accepted policy."""
 
-    def __init__(self, seat: Seat, quorum: QuorumFacts, sources: Sources, time: SteadyTime) -> None:
+    def __init__(self, seat: DecidingRole, quorum: QuorumFacts, sources: Sources, time: SteadyTime) -> None:
         self.seat = seat
         self._sources = sources
         self._time = time
         self._kinds = policy_kinds(seat)
         self._documents = _InView(seat)
-        self._seat = PolicySeat(seat, quorum, self._documents, time, how_to_install=_HOW_TO_INSTALL)
+        self._seat = PolicyDecisionPoint(seat, quorum, self._documents, time, how_to_install=_HOW_TO_INSTALL)
         self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_KEPT_WORKERS)
 
     def check_recipient(
         self, job: JobFacts, appraisal: Appraisal | None, approvers: Approvers, revocations: Revocations
-    ) -> Decision:
+    ) -> CedarDecision:
         """Checks that the policy permits this release. Without an appraisal, the recipient is the job's owner.
 
         The caller has already found the release in the ledger."""
         worker = None if appraisal is None else self._facts(appraisal)
 
-        def check(view: View) -> Decision:
+        def check(view: View) -> CedarDecision:
             approvals = partial(approvers.among, view, job)
             decision = self._seat.check_release(job, worker, logged=True, approvals=approvals)
             # A coordinator could withhold the successor of a policy that permits too much.
@@ -128,13 +128,13 @@ class Policies:
 
     def check_ceremony(
         self, action: str, key_id: str, epoch: int, age: int, operators: Iterable[str], *, scheduled: bool = False
-    ) -> Decision:
-        """See :meth:`PolicySeat.check_ceremony`."""
+    ) -> CedarDecision:
+        """See :meth:`PolicyDecisionPoint.check_ceremony`."""
         asked = action, key_id, epoch, age, tuple(operators)
         return self._require(lambda _: self._seat.check_ceremony(*asked, scheduled=scheduled))
 
-    def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> Decision:
-        """See :meth:`PolicySeat.check_enrolment`."""
+    def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> CedarDecision:
+        """See :meth:`PolicyDecisionPoint.check_enrolment`."""
         names = tuple(operators)
         return self._require(lambda _: self._seat.check_enrolment(enrolled, cluster, names))
 

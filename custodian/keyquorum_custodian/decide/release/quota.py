@@ -3,7 +3,7 @@
 Invariants:
 
 - Each custodian counts only its own releases, each leaf once, however many views there are. A refusal counts nothing.
-- An owner and its delegates share the limit by the rule of :class:`Allowance`.
+- An owner and its delegates share the limit by the rule of :class:`ReleaseAllowance`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 
 from keyquorum_core.errors import RETRY_AFTER, Reason, RefusedError
-from keyquorum_core.release.allowance import Allowance
+from keyquorum_core.release.allowance import ReleaseAllowance
 from keyquorum_core.times import duration
 
 
@@ -25,7 +25,7 @@ class Quota:
 
     def __init__(self, limit: int, past: Iterable[tuple[str, int, int, str]] = ()) -> None:
         self.limit = limit
-        self._owners: defaultdict[str, Allowance] = defaultdict(Allowance)
+        self._owners: defaultdict[str, ReleaseAllowance] = defaultdict(ReleaseAllowance)
         for release in past:
             self.count(*release)
 

@@ -32,18 +32,18 @@ NOWHERE: Final = Inclusion(0, 0, ())
 
 
 @dataclass(frozen=True, slots=True)
-class FirstLeaf:
+class FirstEntry:
     """A job's ``job.submitted`` leaf (exact bytes), and the proof that the ledger contains it."""
 
     leaf: bytes
     inclusion: Inclusion
 
 
-NO_FIRST_LEAF: Final = FirstLeaf(b"", NOWHERE)
+NO_FIRST_LEAF: Final = FirstEntry(b"", NOWHERE)
 """Used when a request has no first leaf: the job's epoch is active, or the coordinator runs an earlier version."""
 
 
-class Request(Protocol):
+class ShareRequest(Protocol):
     """The exact bytes that arrived."""
 
     @property
@@ -66,7 +66,7 @@ class Request(Protocol):
     def inclusion(self) -> Inclusion: ...
 
     @property
-    def first(self) -> FirstLeaf:
+    def first(self) -> FirstEntry:
         """For a retired epoch, the job's first leaf."""
 
     @property
@@ -75,7 +75,7 @@ class Request(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Verified:
+class VerifiedRequest:
     """A manifest or key request with verified signatures, and values computed from its payload."""
 
     manifest: Manifest | KeyRequest
@@ -87,11 +87,11 @@ class Verified:
     facts: JobFacts
 
     @staticmethod
-    def open(envelope: bytes, owner: PublicIdentity) -> Verified:
+    def open(envelope: bytes, owner: PublicIdentity) -> VerifiedRequest:
         """Raises ``SIGNATURE…`` unless this owner has signed it, or a delegate that it names."""
         asked = open_owned(envelope, owner)
         binding = asked.binding()
-        return Verified(
+        return VerifiedRequest(
             manifest=asked.document,
             owner=owner,
             job_id=binding.job_id,

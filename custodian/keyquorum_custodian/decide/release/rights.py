@@ -41,7 +41,7 @@ from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy import revocation_lists
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import moment
-from keyquorum_custodian.decide.owners.control import Control
+from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.release.own import OldRevocations
 from keyquorum_custodian.decide.views import View
@@ -51,7 +51,7 @@ class Rights:
     """Raises :class:`RefusedError`: ``REVOKED``, ``EXPIRED``, ``NOT_YET_VALID``, ``GRANT``, ``STALE`` and
     ``LEDGER_UNWITNESSED``."""
 
-    def __init__(self, control: Control, old: OldRevocations) -> None:
+    def __init__(self, control: NameControl, old: OldRevocations) -> None:
         self._control = control
         self._old = old
 

@@ -16,7 +16,7 @@ from keyquorum_core.datasets.grant import OLDER_THAN_LEDGER, Grant
 from keyquorum_core.errors import Reason, RefusedError
 
 
-class Progress(Protocol):
+class ReadingProgress(Protocol):
     """How many leaves are read, and how many of these are decided. ``since`` is when the log replaced another."""
 
     @property
@@ -32,7 +32,7 @@ class Progress(Protocol):
 class RunRule(ABC):
     """The rule, without the storage of runs."""
 
-    _progress: Progress
+    _progress: ReadingProgress
 
     @abstractmethod
     def _index(self, grant: Grant, job_id: str, recipient_sha256: str) -> int | None:
@@ -60,7 +60,7 @@ class RunRule(ABC):
             message = f"grant {grant.id} has no runs left: it allows {grant.runs}"
             raise RefusedError(Reason.GRANT, message, next_step="Ask the data's owner for another grant.")
 
-    def require_decided(self, grant: Grant, job_id: str, recipient_sha256: str) -> None:
+    def require_committed(self, grant: Grant, job_id: str, recipient_sha256: str) -> None:
         """Raises :class:`RefusedError` (``LEDGER_UNWITNESSED``) unless a decided checkpoint contains this run."""
         index = self._index(grant, job_id, recipient_sha256)
         # A run that is in no leaf would not be counted.

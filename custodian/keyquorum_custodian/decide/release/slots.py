@@ -57,6 +57,6 @@ def _oldest(view: View, cipher: CipherName, holders: list[PublicIdentity]) -> in
         limit = view.entry(topic)
         oldest = max(oldest, topic.read(limit))
         # An heir's limit ends the giver's, which is a wider right.
-        if limit is not None and view.is_decided(limit):
+        if limit is not None and view.is_committed(limit):
             break
     return oldest

@@ -26,7 +26,7 @@ from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, peek_bulletin
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, check_follows
 from keyquorum_custodian.decide.records import DESTROYED
-from keyquorum_custodian.decide.views import Log
+from keyquorum_custodian.decide.views import ChangeLog
 
 REVOCATIONS_TAG: Final = Topic(REVOCATIONS.name).tag
 
@@ -51,7 +51,7 @@ class Recollection:
     """The state of a key's epoch at this custodian. It is empty if the custodian never had the epoch."""
 
 
-def supersedes(change: InForce, retained: RetainedChange, log: Log, memory: Recollection) -> bool:
+def supersedes(change: InForce, retained: RetainedChange, log: ChangeLog, memory: Recollection) -> bool:
     """Return whether the log's change replaces the retained one. For revocations, see :func:`has_all_revocations`."""
     lost = retained.change
     # A later time revokes more grants, whenever its change was signed.
@@ -83,7 +83,7 @@ def supersedes(change: InForce, retained: RetainedChange, log: Log, memory: Reco
     return _is_newer(change, retained, memory)
 
 
-def has_all_revocations(newest: InForce, retained: RetainedChange, log: Log, memory: Recollection) -> bool:
+def has_all_revocations(newest: InForce, retained: RetainedChange, log: ChangeLog, memory: Recollection) -> bool:
     """Return whether this revocation list, or one before it, has taken over all entries of the retained list.
 
     A later list is not enough, because the operators could revoke something else without knowing what was lost.

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from keyquorum_core.deciding import is_deciding, meets_deciding_sets
+from keyquorum_core.deciding import is_commit_quorum, meets_commit_quorums
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.operators.succession import only_adds
@@ -116,14 +116,14 @@ def why_admin_must_approve(change: Succession, me: Observer, *, is_newcomer: boo
         return "the old witnesses could keep a departed custodian going"
     old_rule = change.old.trust.quorum
     was_voter = not is_newcomer and me.id in change.staying
-    rest_can_commit = change.same_log and is_deciding(old_rule, change.staying)
+    rest_can_commit = change.same_log and is_commit_quorum(old_rule, change.staying)
     # A custodian that a successor ledger leaves out could go on committing the old log, with witnesses that only it
     # knows to be committed.
     if was_voter and not rest_can_commit:  # check
         return "the old voters cannot commit the roster, and only the coordinator says that the others are lost"
     if me.is_restored and change.departed == {me.id}:
         return ""  # with the restore, its admin has confirmed that its predecessor has stopped
-    if not meets_deciding_sets(old_rule, change.staying):
+    if not meets_commit_quorums(old_rule, change.staying):
         return "the departed custodians could go on committing together with corrupt ones"
     return ""
 
@@ -187,7 +187,7 @@ def rule_6_why_not_introduced(me: Observer, cosigned: set[str]) -> str:
 def _know_every_commit(voters: Voters, heard: set[str], *, newcomer: str) -> bool:
     others = heard - {newcomer}
     # Under some rules, even all other custodians do not meet every commit quorum. Nothing more can be asked then.
-    if not meets_deciding_sets(voters.trust.quorum, others) and not voters.custodians <= {*others, newcomer}:
+    if not meets_commit_quorums(voters.trust.quorum, others) and not voters.custodians <= {*others, newcomer}:
         return False
     # The witnesses that were not heard must be too few to have committed another history.
     witnesses = voters.trust.independent
@@ -289,7 +289,7 @@ def how_to_deceive(
         if old.trust.quorum.is_qualified(corrupt):
             return "the new rule is stricter, so the attacker can have a quorum of the old roster"
         held = {*stolen, *corrupt}
-        if is_deciding(old.trust.quorum, held):
+        if is_commit_quorum(old.trust.quorum, held):
             return "the attacker's keys can certify an epoch, which retires the real epochs without any witness"
         # The observer cosigns no fork. But custodians that return after an approved removal may not need it.
         if observer_was_voter and not old.trust.quorum.is_qualified(held):

@@ -15,7 +15,7 @@ from typing import Final
 from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import Continuation
+from keyquorum_core.leaves.types import SuccessorLedgerEntry
 
 LACKS_COMMITTED: Final = "it does not begin with the committed changes of the old ledger"
 OLD_ORIGIN: Final = "it has the origin of an earlier ledger, so the next one needs an unused --origin"
@@ -44,7 +44,7 @@ def how_the_start_differs(first_entry: bytes, old_log: str, accepted: tuple[int,
     """The first entry must name the old log, with exactly the size and root that this custodian has accepted."""
     start = None
     with suppress(KeyquorumError):
-        start = Continuation.parse(first_entry)
+        start = SuccessorLedgerEntry.parse(first_entry)
     # Otherwise a coordinator could begin anew, or continue another log that contained less.
     if accepted is None or start is None or start.keys_sha256 != old_log:  # check
         return ["its first entry does not name the ledger that this custodian followed"]

@@ -37,7 +37,7 @@ _KEY_FILE_FORMAT: Final = "keyquorum/v1/keywrap"
 _WHAT: Final = "sealing record"
 
 
-class Scheme(StrEnum):
+class SealingScheme(StrEnum):
     """The sealing schemes. With ``PKCS11_SEEDS``, the token holds the keystore's key as with ``PKCS11``, and also the
     seeds."""
 
@@ -87,7 +87,7 @@ class TokenKey:
 class SealingRecord:
     """One sealing record. ``custodian`` owns the keystore. ``ciphertext`` is the wrapped key with its tag, 48 bytes."""
 
-    scheme: Scheme
+    scheme: SealingScheme
     custodian: str
     by: ShareSet | TokenKey
     nonce: bytes
@@ -126,7 +126,7 @@ class SealingRecord:
         written = fields.text("format")
         custodian = check_custodian(fields.text("custodian", max_length=64))
         scheme = _scheme(fields)
-        formats = (FORMAT,) if scheme is Scheme.SLIP39 else (FORMAT, TOKEN_FORMAT)
+        formats = (FORMAT,) if scheme is SealingScheme.SLIP39 else (FORMAT, TOKEN_FORMAT)
         if written not in formats:
             raise MalformedError(
                 Reason.MALFORMED,
@@ -135,7 +135,7 @@ class SealingRecord:
                 actual=ascii(written),
             )
         by: ShareSet | TokenKey
-        if scheme is Scheme.SLIP39:
+        if scheme is SealingScheme.SLIP39:
             by = ShareSet(
                 fields.integer("identifier", 0, (1 << 15) - 1),
                 fields.integer("threshold", MIN_THRESHOLD, MAX_SHARES),
@@ -159,26 +159,26 @@ def check_custodian(name: str) -> str:
     return Custodian(name, "CH").id
 
 
-def scheme_of(record: bytes) -> Scheme:
+def scheme_of(record: bytes) -> SealingScheme:
     """The scheme of a sealing record. Raises :class:`MalformedError`."""
     fields = Fields(loads(record, _WHAT, max_bytes=4 << 20, max_depth=1), _WHAT)
     if fields.text("format") == _KEY_FILE_FORMAT:
-        return Scheme.PASSPHRASE
+        return SealingScheme.PASSPHRASE
     return SealingRecord.parse(record).scheme
 
 
 def token_key_of(record: bytes) -> TokenKey | None:
     """The key in a token that opens this sealing record, or None if the scheme uses no token. Raises
     :class:`MalformedError`."""
-    by = None if scheme_of(record) is Scheme.PASSPHRASE else SealingRecord.parse(record).by
+    by = None if scheme_of(record) is SealingScheme.PASSPHRASE else SealingRecord.parse(record).by
     return by if isinstance(by, TokenKey) else None
 
 
-def _scheme(fields: Fields) -> Scheme:
+def _scheme(fields: Fields) -> SealingScheme:
     name = fields.text("scheme")
-    known = [str(each) for each in Scheme if each is not Scheme.PASSPHRASE]
+    known = [str(each) for each in SealingScheme if each is not SealingScheme.PASSPHRASE]
     if name not in known:
         raise MalformedError(
             Reason.UNSUPPORTED, "unknown sealing scheme", expected=" or ".join(known), actual=ascii(name)
         )
-    return Scheme(name)
+    return SealingScheme(name)

@@ -21,15 +21,15 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_custodian.keystore.sealing.record import (
     KEY_ID_SIZE,
     TOKEN_FORMAT,
-    Scheme,
     SealingRecord,
+    SealingScheme,
     ShareSet,
     TokenKey,
     scheme_of,
 )
 
 if TYPE_CHECKING:
-    from keyquorum_custodian.keystore.sealing.token import Token
+    from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 
 PURPOSE: Final = "keyquorum/v1/keystore"
 _NONCE: Final = 12
@@ -42,10 +42,10 @@ class Wrapping(Protocol):
     """A sealing scheme with everything it needs to seal a keystore."""
 
     @property
-    def scheme(self) -> Scheme: ...
+    def scheme(self) -> SealingScheme: ...
 
     @property
-    def token(self) -> Token | None:
+    def token(self) -> Pkcs11Token | None:
         """The token that holds the scheme's keys, or None."""
 
     @property
@@ -66,8 +66,8 @@ class PassphraseWrapping:
     passphrase: str = field(repr=False)
     opslimit: int = keywrap.DEFAULT_OPSLIMIT
     memlimit: int = keywrap.DEFAULT_MEMLIMIT
-    scheme: Scheme = Scheme.PASSPHRASE
-    token: Token | None = None
+    scheme: SealingScheme = SealingScheme.PASSPHRASE
+    token: Pkcs11Token | None = None
     token_key: TokenKey | None = None
 
     def wrap(self, kek: bytes, custodian: str) -> bytes:
@@ -84,8 +84,8 @@ class SharesWrapping:
     shares: ShareSet
     secret: bytes = field(repr=False)
     rng: Callable[[int], bytes] = secrets.token_bytes
-    scheme: Scheme = Scheme.SLIP39
-    token: Token | None = None
+    scheme: SealingScheme = SealingScheme.SLIP39
+    token: Pkcs11Token | None = None
     token_key: TokenKey | None = None
 
     def wrap(self, kek: bytes, custodian: str) -> bytes:
@@ -104,11 +104,11 @@ class TokenWrapping:
     """Wraps with a new key in a PKCS#11 token. ``key_id`` is known before :meth:`wrap` generates the key, so
     :meth:`wrap` can be called only once.
 
-    With ``Scheme.PKCS11_SEEDS``, the token also holds the seeds.
+    With ``SealingScheme.PKCS11_SEEDS``, the token also holds the seeds.
     """
 
-    token: Token
-    scheme: Scheme
+    token: Pkcs11Token
+    scheme: SealingScheme
     key_id: bytes = field(default_factory=lambda: os.urandom(KEY_ID_SIZE))
 
     @property
@@ -160,7 +160,7 @@ class Unwrapped:
     """A keystore's key (32 bytes). ``token`` is the open token that unwrapped it, if the scheme uses one."""
 
     kek: bytes = field(repr=False)
-    token: Token | None = None
+    token: Pkcs11Token | None = None
 
 
 def unwrap(record: bytes, custodian: str, secret: Secret, module: str = "") -> Unwrapped:
@@ -168,10 +168,10 @@ def unwrap(record: bytes, custodian: str, secret: Secret, module: str = "") -> U
 
     Raises :class:`RefusedError` (``PASSPHRASE``: wrong passphrase or PIN; ``UNSEAL``: wrong shares or a changed
     record), ``SEALED`` if ``secret`` is of the wrong kind for the scheme, :class:`MalformedError`, or the errors of
-    :meth:`Token.open`.
+    :meth:`Pkcs11Token.open`.
     """
     scheme = scheme_of(record)
-    if scheme is Scheme.PASSPHRASE:
+    if scheme is SealingScheme.PASSPHRASE:
         return Unwrapped(keywrap.unwrap(record, _text(secret, scheme), PURPOSE))
     parsed = SealingRecord.parse(record)
     if parsed.custodian != custodian:
@@ -210,9 +210,9 @@ def _from_shares(record: SealingRecord, shares: ShareSet, secret: bytes) -> byte
 
 
 def _from_token(record: SealingRecord, key: TokenKey, pin: str, module: str) -> Unwrapped:
-    from keyquorum_custodian.keystore.sealing.token import Token
+    from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 
-    token = Token.open(module, pin, key.label, key.serial)
+    token = Pkcs11Token.open(module, pin, key.label, key.serial)
     try:
         return Unwrapped(_with_token(token, record, key), token)
     except BaseException:
@@ -220,7 +220,7 @@ def _from_token(record: SealingRecord, key: TokenKey, pin: str, module: str) -> 
         raise
 
 
-def _with_token(token: Token, record: SealingRecord, key: TokenKey) -> bytes:
+def _with_token(token: Pkcs11Token, record: SealingRecord, key: TokenKey) -> bytes:
     from keyquorum_custodian.keystore.sealing.token import does_not_open
 
     associated = record.associated_data()
@@ -232,12 +232,12 @@ def _with_token(token: Token, record: SealingRecord, key: TokenKey) -> bytes:
         raise does_not_open(InvalidTag.__name__) from None
 
 
-def _text(secret: Secret, scheme: Scheme) -> str:
+def _text(secret: Secret, scheme: SealingScheme) -> str:
     if isinstance(secret, str):
         return secret
     raise StateError(
         Reason.SEALED,
         "this keystore does not use officers' shares",
-        expected="its passphrase" if scheme is Scheme.PASSPHRASE else "its token's PIN",
+        expected="its passphrase" if scheme is SealingScheme.PASSPHRASE else "its token's PIN",
         actual=f"{len(secret)} shares",
     )

@@ -24,7 +24,7 @@ _TAG_BITS: Final = 128
 _KEY_SIZE: Final = 32
 
 
-class Token:
+class Pkcs11Token:
     """A token with an open login. Create it with :meth:`open`. Its methods can be called from any thread."""
 
     def __init__(self, session: TokenSession) -> None:
@@ -34,7 +34,7 @@ class Token:
         return f"Token({self.label!r}, {self.serial!r})"
 
     @classmethod
-    def open(cls, module: str, pin: str, label: str, serial: str = "") -> Token:
+    def open(cls, module: str, pin: str, label: str, serial: str = "") -> Pkcs11Token:
         """Log in to the token with this label and serial number. An empty ``serial`` matches any token. ``module`` is
         the path of the PKCS#11 library. Raises the errors of :meth:`TokenSession.open`."""
         session = TokenSession(module, pin, label, serial)
@@ -108,7 +108,7 @@ class Token:
                 except PKCS11Error as error:
                     if not is_refusal(error) or more is hmac_only:
                         raise
-            _check_kept(key)
+            _check_retained(key)
 
         try:
             self.session.call(make, repeat=False)
@@ -207,7 +207,7 @@ class Token:
                         raise
                     refused = refused or type(error).__name__
                 else:
-                    _check_kept(key)
+                    _check_retained(key)
                     self.session.handles[key_id] = key
                     return ""
             return refused
@@ -291,7 +291,7 @@ class Token:
                     next_step="Connect the token with which the keystore was locked, or replace this custodian.",
                 )
             key = found[0]
-            _check_kept(key)
+            _check_retained(key)
             self.session.handles[key_id] = key
         return key
 
@@ -322,7 +322,7 @@ def _hmac(key: Any, message: bytes) -> bytes:
     return bytes(key.sign(message, mechanism=Mechanism.SHA256_HMAC))
 
 
-def _check_kept(key: Any) -> None:
+def _check_retained(key: Any) -> None:
     """Raise ``UNSUPPORTED`` if the key could be exported from the token."""
     from pkcs11 import Attribute
 

@@ -23,7 +23,7 @@ from typing import Final
 from keyquorum_core.ceremony.make import commitment
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
-from keyquorum_custodian.keystore.sealing.token import Token
+from keyquorum_custodian.keystore.sealing.token import Pkcs11Token
 from keyquorum_runtime.system.logs import logger
 
 _ID: Final = 32
@@ -35,10 +35,10 @@ _CHECK_LABEL: Final = b"keyquorum/v1/token-seed-check"
 
 @dataclass(frozen=True, slots=True)
 class TokenSeed:
-    """A seed in a token (:class:`keyquorum_core.ceremony.make.KeptSeed`). ``key_id`` is the key's CKA_ID. ``hashes``:
-    whether the token can hash its keys."""
+    """A seed in a token (:class:`keyquorum_core.ceremony.make.RetainedSeed`). ``key_id`` is the key's CKA_ID.
+    ``hashes``: whether the token can hash its keys."""
 
-    token: Token
+    token: Pkcs11Token
     key_id: bytes
     check: bytes = field(repr=False)
     hashes: bool
@@ -58,7 +58,7 @@ class TokenSeed:
 class TokenSeeds:
     """The seeds of one keystore in one token. ``instance`` is the random name that marks the keystore's keys there."""
 
-    def __init__(self, token: Token, instance: bytes, custodian: str) -> None:
+    def __init__(self, token: Pkcs11Token, instance: bytes, custodian: str) -> None:
         self.token = token
         self.instance = instance
         self._label = _label(custodian)
@@ -69,7 +69,7 @@ class TokenSeeds:
         self.hashes = self._can_hash()
 
     @staticmethod
-    def destroy_all(token: Token, instance: bytes, custodian: str, epochs: Collection[tuple[str, int]]) -> None:
+    def destroy_all(token: Pkcs11Token, instance: bytes, custodian: str, epochs: Collection[tuple[str, int]]) -> None:
         """Destroy one keystore's seeds of these epochs. This also works in a token that takes no further keys."""
         tags = {_tag(instance, key_id, epoch) for key_id, epoch in epochs}
         for object_id in token.seeds(_label(custodian)):
@@ -106,8 +106,8 @@ class TokenSeeds:
     def put(self, ceremony_id: str, key_id: str, epoch: int, index: int, seed: bytes) -> bytes:
         """Store a seed in the token, and return the value for its row. :meth:`forget_new` undoes this.
 
-        Raises the errors of :meth:`Token.put_seed`, and ``UNSUPPORTED`` if the token computes something else with the
-        seed than this process."""
+        Raises the errors of :meth:`Pkcs11Token.put_seed`, and ``UNSUPPORTED`` if the token computes something else with
+        the seed than this process."""
         object_id = os.urandom(_RANDOM) + _tag(self.instance, key_id, epoch)
         self._new.append(object_id)
         self.token.put_seed(object_id, self._label, seed)

@@ -17,11 +17,11 @@ from keyquorum_core.policy.advice import known_classifications
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.policy.foresight import require_possible
 from keyquorum_core.release.key_request import open_owned, peek_request
-from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.keys.seeds import can_open
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.outlook.stored import read_stored
-from keyquorum_custodian.outlook.verdicts import Verdicts
+from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_protos.v1 import advice_pb2 as pb
 from keyquorum_protos.v1 import advice_pb2_grpc as rpc
 from keyquorum_protos.v1.outlook_pb2 import ShowSubjectsRequest, ShowSubjectsResponse
@@ -35,7 +35,7 @@ _Context = Any
 class AdviceService(rpc.PolicyAdviceServicer):
     """``work`` runs the slow steps, so that releases do not wait."""
 
-    def __init__(self, node: Node, work: Work, verdicts: Verdicts) -> None:
+    def __init__(self, node: CustodianNode, work: Offload, verdicts: VerdictCache) -> None:
         self._verdicts = verdicts
         self._node = node
         self._work = work

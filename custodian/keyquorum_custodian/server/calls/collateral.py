@@ -11,25 +11,25 @@ from prometheus_client import CollectorRegistry, Gauge
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.workloads import IssuerKeys
-from keyquorum_custodian.decide.ceremonies.seat import Work
-from keyquorum_custodian.decide.collateral import decided_appointment
+from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.collateral import committed_appointment
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.trust.collateral import KeptCollateral
-from keyquorum_custodian.trust.issuer_keys import KeptIssuerKeys
+from keyquorum_custodian.trust.issuer_keys import RetainedIssuerKeys
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralKeeperServicer
 from keyquorum_runtime.system.logs import logger
 
 
-class CollateralService(CollateralKeeperServicer):
+class CollateralStoreService(CollateralKeeperServicer):
     """``work`` verifies one bundle at a time, in another thread."""
 
     def __init__(
         self,
         kept: KeptCollateral,
-        issuer_keys: KeptIssuerKeys,
+        issuer_keys: RetainedIssuerKeys,
         sources: Sources,
-        work: Work,
+        work: Offload,
         registry: CollectorRegistry,
         require_current: Callable[[], None],
     ) -> None:
@@ -66,4 +66,4 @@ class CollateralService(CollateralKeeperServicer):
         # The coordinator could cut this custodian off from a new appointment.
         self._require_current()
         _, *later = self._sources.roster_views().each(lambda view: view.roster)
-        return decided_appointment(self._sources.views()), later
+        return committed_appointment(self._sources.views()), later

@@ -7,7 +7,7 @@ from dataclasses import asdict
 from typing import Any
 
 from keyquorum_core.changes.owners import Notice
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.trust.data_notices import dependents, unregistered
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1 import data_notices_pb2_grpc as rpc
@@ -15,10 +15,10 @@ from keyquorum_protos.v1 import data_notices_pb2_grpc as rpc
 _Context = Any
 
 
-class DataNoticesService(rpc.DataNoticeKeeperServicer):
+class DataNoticeStoreService(rpc.DataNoticeKeeperServicer):
     """The calls of coordinators."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._node = node
 
     async def Keep(self, request: pb.KeepNoticeRequest, context: _Context) -> pb.KeepNoticeResponse:

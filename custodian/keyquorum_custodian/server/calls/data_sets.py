@@ -7,10 +7,10 @@ from typing import Any
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.sealing_key import endorse
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.decide.release.new_data import for_new_data, permit_endorsement
 from keyquorum_custodian.keys.seeds import public_keys
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 _Context = Any
@@ -19,8 +19,8 @@ _Context = Any
 class DataSetCalls:
     """A base class of :class:`CustodianService`."""
 
-    _node: Node
-    _work: Work
+    _node: CustodianNode
+    _work: Offload
 
     async def Endorse(self, request: pb.EndorseRequest, context: _Context) -> pb.EndorseResponse:
         node = self._node

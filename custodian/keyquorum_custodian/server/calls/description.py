@@ -23,7 +23,7 @@ from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
 from keyquorum_custodian.backup.records import newest_backup, record_version
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.outlook import ends as outlook
 from keyquorum_custodian.server.calls.operator_recovery import state_message
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
@@ -34,10 +34,10 @@ _MAX_LACKING: Final = 256
 _MAX_BUSY: Final = 256
 
 
-class Description:
+class CustodianDescriber:
     """The description of one custodian."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._node = node
         self._process = secrets.token_hex(8)
         self._version = -1
@@ -87,7 +87,7 @@ class Description:
         return self._backup[1]
 
 
-def _newest_backup(node: Node) -> pb.NewestBackup:
+def _newest_backup(node: CustodianNode) -> pb.NewestBackup:
     backup = newest_backup(node.keystore)
     if backup is None:
         return pb.NewestBackup()
@@ -96,20 +96,20 @@ def _newest_backup(node: Node) -> pb.NewestBackup:
     return pb.NewestBackup(made_at=backup.made_at, lacks=lacking[:_MAX_LACKING], lacks_more=len(lacking) > _MAX_LACKING)
 
 
-def _lacking(node: Node) -> list[str]:
+def _lacking(node: CustodianNode) -> list[str]:
     """``KEY/EPOCH`` of each epoch that exists by the ledger, and that this custodian does not hold."""
     changes = node.changes
     named = changes.meanings(CATALOGUE, changes.stated_size)
     # A continuation could leave out the import, so that the coordinator can hide these epochs again.
     for log, _ in changes.logs():
         if (imported := log.at(IMPORTED.tag, MAX_INTEGER)) is not None:
-            named += [each.rsplit("/", 2)[0] for each in log.meanings_at(imported.index) if each.endswith(HELD)]
+            named += [each.rsplit("/", 2)[0] for each in log.values_at(imported.index) if each.endswith(HELD)]
     erased = {name for each in named if (name := each.removesuffix(f" {ERASED}")) != each}
     held = {f"{each.key_id}/{each.epoch}" for each in node.epochs.all()}
     return sorted({each.partition(" ")[0] for each in named} - erased - held)
 
 
-def _epoch_list(node: Node) -> EpochList:
+def _epoch_list(node: CustodianNode) -> EpochList:
     message, positions = EpochList(lacking=_lacking(node)), dict[tuple[str, KeyPolicy, str, tuple[str, ...]], int]()
     for held in sorted(node.epochs.all(), key=lambda held: (held.key_id, held.epoch)):
         terms = held.suite, held.policy, held.facts.roster_digest, held.facts.absent
@@ -137,7 +137,9 @@ def _epoch_list(node: Node) -> EpochList:
     return message
 
 
-def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str, backup: pb.NewestBackup) -> pb.DescribeResponse:
+def _describe(
+    node: CustodianNode, keys: Iterable[pb.KeyEpoch], digest: str, backup: pb.NewestBackup
+) -> pb.DescribeResponse:
     revoked, announced = node.bulletins.accepted(REVOCATIONS), node.operator_recovery.announced
     inventory = node.bulletins.last(INVENTORY)
     policy = node.bulletins.accepted(node.bulletins.kind_of(POLICY_KIND))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.canary import require_canary
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.v1 import firmware_drill_pb2 as firmware
 from keyquorum_protos.v1.drills_pb2_grpc import CanaryFaultsServicer
@@ -20,7 +20,7 @@ _Context = Any
 
 
 class DrillService(CanaryFaultsServicer, FirmwareDrillServicer):
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._node = node
         self._calls: DrillCalls | None = None
 

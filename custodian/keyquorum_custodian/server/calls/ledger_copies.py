@@ -13,11 +13,11 @@ from typing import Any, Final
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.merkle import MAX_SIZE
 from keyquorum_core.ledger.segments import Segment
-from keyquorum_custodian.ledger.copies import FILE, MAX_LEAVES, LeafCopies
-from keyquorum_custodian.node import Node
-from keyquorum_custodian.outlook.verdicts import Verdicts
+from keyquorum_custodian.ledger.copies import FILE, MAX_LEAVES, EntryCopies
+from keyquorum_custodian.node import CustodianNode
+from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_custodian.server.calls.coordinators import ActiveCoordinators
-from keyquorum_custodian.server.calls.description import Description
+from keyquorum_custodian.server.calls.description import CustodianDescriber
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1 import ledger_copies_pb2_grpc as rpc
@@ -39,15 +39,17 @@ def _first_page(offers: Iterable[bytes]) -> list[bytes]:
 class LedgerCopiesService(rpc.LedgerCopiesServicer):
     """The calls of coordinators. The witness is used in this thread, and the file with the copies in others."""
 
-    def __init__(self, node: Node, verdicts: Verdicts, coordinators: ActiveCoordinators | None = None) -> None:
+    def __init__(
+        self, node: CustodianNode, verdicts: VerdictCache, coordinators: ActiveCoordinators | None = None
+    ) -> None:
         self._coordinators = coordinators or ActiveCoordinators()
         self._verdicts = verdicts
         self._witness = node.witness
         self._node = node
-        self._description = Description(node)
+        self._description = CustodianDescriber(node)
         self._reading = asyncio.Lock()
         self._reader = node.reader
-        self._copies = LeafCopies(node.config.path(FILE))
+        self._copies = EntryCopies(node.config.path(FILE))
 
     async def keep_tails(self) -> None:
         """Keep the leaves that come with checkpoints, those of a moment together. Runs until it is cancelled.
@@ -110,11 +112,11 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
     async def Read(self, request: pb.ReadRequest, context: _Context) -> pb.ReadResponse:
         changes = self._node.changes
         if request.content:
-            find = changes.content_of_leaf if request.changes else changes.content
+            find = changes.content_of_entry if request.changes else changes.content
             return pb.ReadResponse(content=find(request.content))
         first = min(request.first, MAX_SIZE)  # no larger number fits into the file's index
         if request.changes:
-            return pb.ReadResponse(leaves=changes.leaves(first), decided=changes.decided_count())
+            return pb.ReadResponse(leaves=changes.leaves(first), decided=changes.committed_count())
         return pb.ReadResponse(leaves=await asyncio.to_thread(self._copies.read, request.log, first))
 
     async def State(self, request: Question, context: _Context) -> pb.SignedStatement:

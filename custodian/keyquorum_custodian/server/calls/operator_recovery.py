@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.trust.operator_recovery import Announcement
 from keyquorum_protos.v1 import operator_recovery_pb2 as pb
 from keyquorum_protos.v1 import operator_recovery_pb2_grpc as rpc
@@ -30,7 +30,7 @@ def state_message(found: Announcement | None) -> pb.RecoveryState:
 class OperatorRecoveryService(rpc.OperatorRecoveryServicer):
     """The calls of this custodian's admin. Every change is logged as a warning."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._recovery = node.operator_recovery
         self._log = logger()
 

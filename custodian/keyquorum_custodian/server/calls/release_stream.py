@@ -14,12 +14,12 @@ from typing import Final
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job.manifest import open_manifest, peek_manifest
-from keyquorum_core.release.protocol import Answer, Leaf
-from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, FirstLeaf, Inclusion
+from keyquorum_core.release.protocol import CustodianAnswer, ReleaseEntry
+from keyquorum_custodian.decide.release.request import NO_FIRST_LEAF, FirstEntry, Inclusion
 from keyquorum_custodian.keys.seeds import Computed, TokenNeeded
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Tail
-from keyquorum_custodian.metrics import Metrics
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.metrics import CustodianMetrics
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -35,7 +35,7 @@ MAX_GROUP: Final = 16
 class Answering:
     """Answers requests for one custodian. Use it from one thread only."""
 
-    def __init__(self, node: Node, metrics: Metrics) -> None:
+    def __init__(self, node: CustodianNode, metrics: CustodianMetrics) -> None:
         self._node = node
         self._metrics = metrics
         self._log = logger()
@@ -107,14 +107,14 @@ class Answering:
 
     def _outcomes(
         self, requests: Sequence[pb.ReleaseRequest], computed: Computed | None = None
-    ) -> list[Answer | Exception]:
+    ) -> list[CustodianAnswer | Exception]:
         try:
             return self._node.gate.release_together([_request(each) for each in requests], computed)
         except Exception as error:
             # One failed request must not end the stream, because other requests wait for answers on it.
             return [error] * len(requests)
 
-    def _released(self, request: pb.ReleaseRequest, outcome: Answer | Exception) -> pb.ReleaseAnswer:
+    def _released(self, request: pb.ReleaseRequest, outcome: CustodianAnswer | Exception) -> pb.ReleaseAnswer:
         if isinstance(outcome, Exception):
             return self._refuse(request, outcome)
         self._node.releases += 1
@@ -185,7 +185,7 @@ class Answering:
 
 def _trace(request: pb.ReleaseRequest, answer: pb.ReleaseAnswer, seconds: float) -> None:
     try:
-        job = Leaf.parse(request.leaf).job_id
+        job = ReleaseEntry.parse(request.leaf).job_id
     except KeyquorumError:
         return  # the request names no job
     refusal = from_status(answer.refusal) if answer.HasField("refusal") else None
@@ -217,15 +217,15 @@ def _request(request: pb.ReleaseRequest) -> ReleaseRequest:
         Inclusion(request.leaf_index, request.tree_size, tuple(request.inclusion_proof)),
         _update(request.update) if request.HasField("update") else None,
         request.presentation,
-        _first_leaf(request) if request.first_leaf else NO_FIRST_LEAF,
+        _first_entry(request) if request.first_leaf else NO_FIRST_LEAF,
         tuple(DataInput(each.header, each.grant) for each in request.data),
         request.unheard,
     )
 
 
-def _first_leaf(request: pb.ReleaseRequest) -> FirstLeaf:
+def _first_entry(request: pb.ReleaseRequest) -> FirstEntry:
     proof = tuple(request.first_inclusion_proof)
-    return FirstLeaf(request.first_leaf, Inclusion(request.first_leaf_index, request.tree_size, proof))
+    return FirstEntry(request.first_leaf, Inclusion(request.first_leaf_index, request.tree_size, proof))
 
 
 def _update(update: pb.CheckpointUpdate) -> CheckpointUpdate:

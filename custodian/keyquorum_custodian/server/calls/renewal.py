@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.renewal import prepare
 from keyquorum_protos.v1 import renewal_pb2 as pb
 from keyquorum_protos.v1 import renewal_pb2_grpc as rpc
@@ -16,7 +16,7 @@ _Context = Any
 class RenewalsService(rpc.RenewalsServicer):
     """The calls of this custodian's admin."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._node = node
 
     async def Prepare(self, request: pb.PrepareRenewalRequest, context: _Context) -> pb.PrepareRenewalResponse:

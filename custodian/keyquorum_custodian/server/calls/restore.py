@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from keyquorum_core.backup.file import BackupWriter
-from keyquorum_core.backup.records import Record
+from keyquorum_core.backup.records import BackupBodyRecord
 from keyquorum_core.backup.testimony import TESTIMONY_VERSION
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.backup.create import Snapshot
 from keyquorum_custodian.backup.records import backups, destroyed_epochs, forget_backups, record_backup, unlisted
-from keyquorum_custodian.decide.ceremonies.seat import Work
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as rpc
 from keyquorum_runtime.system.logs import logger
@@ -28,7 +28,7 @@ _COPY_PAUSES = (0.25, 0.25, 0.5, 1.0)  # seconds
 class RestorationService(rpc.RestorationServicer):
     """The calls of coordinators, who carry testimonies between a restored custodian and the others."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CustodianNode) -> None:
         self._node = node
 
     async def Challenge(self, request: pb.ChallengeRequest, context: _Context) -> pb.ChallengeResponse:
@@ -58,7 +58,7 @@ class RestorationService(rpc.RestorationServicer):
 class BackupsService(rpc.BackupsServicer):
     """The calls of this custodian's admin. It makes one backup at a time. ``work`` encrypts in another thread."""
 
-    def __init__(self, node: Node, work: Work) -> None:
+    def __init__(self, node: CustodianNode, work: Offload) -> None:
         self._node = node
         self._work = work
         self._busy = False
@@ -105,9 +105,9 @@ class BackupsService(rpc.BackupsServicer):
     async def _pieces(self, recipients: list[bytes]) -> AsyncIterator[bytes]:
         node, sink = self._node, _Pieces()
         snapshot = Snapshot(node.keystore, node.config, int(node.clock()))
-        await self._wait_for_leaves(snapshot)
+        await self._wait_for_entries(snapshot)
         writer = await self._work(BackupWriter, sink, recipients, cluster=node.config.cluster, custodian=node.config.id)
-        batch: list[Record] = []
+        batch: list[BackupBodyRecord] = []
         for record in snapshot.records():  # reads the keystore, so it must run in the keystore's thread
             batch.append(record)
             if len(batch) >= _BATCH_RECORDS or sum(len(each.data) for each in batch) >= _BATCH_BYTES:
@@ -127,10 +127,10 @@ class BackupsService(rpc.BackupsServicer):
             "backup made", backup=statement.backup_id, sequence=statement.sequence, recipients=len(recipients)
         )
 
-    async def _wait_for_leaves(self, snapshot: Snapshot) -> None:
+    async def _wait_for_entries(self, snapshot: Snapshot) -> None:
         """A coordinator can take lost leaves from a backup only if they reach its checkpoint."""
         for pause in _COPY_PAUSES:
-            if snapshot.history is None or await asyncio.to_thread(snapshot.history.has_all_leaves):
+            if snapshot.history is None or await asyncio.to_thread(snapshot.history.has_all_entries):
                 return
             await asyncio.sleep(pause)
 
@@ -146,7 +146,7 @@ class BackupsService(rpc.BackupsServicer):
                 )
 
 
-def _add(writer: BackupWriter, records: list[Record]) -> None:
+def _add(writer: BackupWriter, records: list[BackupBodyRecord]) -> None:
     for record in records:
         writer.add(record)
 

@@ -13,23 +13,23 @@ from typing import Any
 
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
-from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.backup.records import containing, unlisted
-from keyquorum_custodian.decide.ceremonies.seat import Work
+from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.decide.documents import Accepted
 from keyquorum_custodian.decide.records import ApprovalRow
-from keyquorum_custodian.metrics import Metrics
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.metrics import CustodianMetrics
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.server.calls.coordinators import ActiveCoordinators
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
-from keyquorum_custodian.server.calls.description import Description
+from keyquorum_custodian.server.calls.description import CustodianDescriber
 from keyquorum_custodian.server.calls.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_custodian.server.calls.statements import state
@@ -48,10 +48,10 @@ _LISTED = 1000  # ceremonies and leases in one answer, because this thread also 
 class CustodianService(DataSetCalls, rpc.CustodianServicer):
     """The calls of coordinators: releases, windows, status and revocations. ``work`` verifies revocations."""
 
-    def __init__(self, node: Node, metrics: Metrics, work: Work = on_the_spot) -> None:
+    def __init__(self, node: CustodianNode, metrics: CustodianMetrics, work: Offload = on_the_spot) -> None:
         self._node = node
         self._work = work
-        self._description = Description(node)
+        self._description = CustodianDescriber(node)
         self._log = logger()
         self._answering = Answering(node, metrics)
         self._streams: set[ReleaseStream] = set()
@@ -116,7 +116,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
         """Whether a drill withholds or delays this answer, because its leaf names the drill's canary key. Other answers
         are not delayed."""
         try:
-            delay = self._node.canary.delay(Leaf.parse(request.leaf).key_id) if request.leaf else None
+            delay = self._node.canary.delay(ReleaseEntry.parse(request.leaf).key_id) if request.leaf else None
         except KeyquorumError:
             return False
         if delay is None:
@@ -150,7 +150,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
 class CeremoniesService(rpc.CeremoniesServicer):
     """The steps of ceremonies. ``work`` runs slow computations."""
 
-    def __init__(self, node: Node, work: Work = on_the_spot) -> None:
+    def __init__(self, node: CustodianNode, work: Offload = on_the_spot) -> None:
         self._node = node
         self._work = work
         self._steps = node.ceremonies.steps(work)
@@ -173,7 +173,7 @@ class CeremoniesService(rpc.CeremoniesServicer):
         self._log.info("ceremony proposed", ceremony=proposed.ceremony_id)
         return pb.ProposeResponse(statement=proposed.statement, went_by=proposed.went_by, ceremony_keys=True)
 
-    async def _own(self, ceremony_id: str, step: Step) -> list[bytes]:
+    async def _own(self, ceremony_id: str, step: CeremonyStep) -> list[bytes]:
         """This custodian's answer to a step, for a call that came ahead of it. Without it, the next step refuses."""
         for pause in (0, *_OVERTAKEN):
             await asyncio.sleep(pause)
@@ -183,7 +183,7 @@ class CeremoniesService(rpc.CeremoniesServicer):
 
     async def Share(self, request: pb.ShareRequest, context: _Context) -> pb.ShareResponse:
         await self._hold(request.ceremony_id)
-        own = await self._own(request.ceremony_id, Step.PROPOSE) if request.ahead else []
+        own = await self._own(request.ceremony_id, CeremonyStep.PROPOSE) if request.ahead else []
         shared = await self._steps.share(request.ceremony_id, [*request.keys, *own])
         self._log.debug("ceremony parts shared", ceremony=request.ceremony_id)
         return pb.ShareResponse(header=shared.header, parts=[_part_out(part) for part in shared.parts])
@@ -197,7 +197,7 @@ class CeremoniesService(rpc.CeremoniesServicer):
 
     async def Confirm(self, request: pb.ConfirmRequest, context: _Context) -> pb.ConfirmResponse:
         await self._hold(request.ceremony_id)
-        own = await self._own(request.ceremony_id, Step.DELIVER) if request.ahead else []
+        own = await self._own(request.ceremony_id, CeremonyStep.DELIVER) if request.ahead else []
         certificate = await self._steps.confirm(request.ceremony_id, [*request.commitments, *own])
         self._log.info("ceremony confirmed", ceremony=request.ceremony_id)
         # The custodian now waits for the ledger. Otherwise the answer to *activate* would wait for this.
@@ -206,11 +206,11 @@ class CeremoniesService(rpc.CeremoniesServicer):
 
     async def Activate(self, request: pb.ActivateRequest, context: _Context) -> pb.ActivateResponse:
         await self._hold(request.ceremony_id)
-        await self._activate_when_decided(request)
+        await self._activate_when_committed(request)
         self._log.info("epoch active", ceremony=request.ceremony_id)
         return pb.ActivateResponse(statement=await self._statement(request) if request.nonce else b"")
 
-    async def _activate_when_decided(self, request: pb.ActivateRequest) -> None:
+    async def _activate_when_committed(self, request: pb.ActivateRequest) -> None:
         """This call can overtake the cosignatures on the release stream. A refusal would cost a round trip."""
         for pause in _OVERTAKEN:
             try:
@@ -268,16 +268,16 @@ class AdminService(rpc.CustodianAdminServicer):
 
     def __init__(
         self,
-        node: Node,
+        node: CustodianNode,
         seal: Callable[[], None],
-        work: Work = on_the_spot,
+        work: Offload = on_the_spot,
         reach: Callable[[], pb.ReachState] = pb.ReachState,
     ) -> None:
         self._reach = reach
         self._node = node
         self._seal = seal
         self._work = work
-        self._description = Description(node)
+        self._description = CustodianDescriber(node)
         self._log = logger()
 
     async def Status(self, request: pb.StatusRequest, context: _Context) -> pb.StatusResponse:
@@ -385,7 +385,7 @@ def _bulletin_out(kind: str, accepted: Accepted[Any] | None, problem: str) -> pb
     )
 
 
-def _quarantine(node: Node, *, evidence: bool = False, after: int = 0) -> pb.ListQuarantineResponse:
+def _quarantine(node: CustodianNode, *, evidence: bool = False, after: int = 0) -> pb.ListQuarantineResponse:
     entries, more = fill_page(
         pb.QuarantineEntry(
             number=entry.number,
@@ -404,7 +404,7 @@ def _quarantine(node: Node, *, evidence: bool = False, after: int = 0) -> pb.Lis
     return pb.ListQuarantineResponse(entries=entries, more=more)
 
 
-def _alarms(node: Node, after: int = 0) -> pb.ListLedgerAlarmsResponse:
+def _alarms(node: CustodianNode, after: int = 0) -> pb.ListLedgerAlarmsResponse:
     alarms, more = fill_page(
         pb.LedgerAlarm(
             number=alarm.number,
@@ -421,7 +421,7 @@ def _alarms(node: Node, after: int = 0) -> pb.ListLedgerAlarmsResponse:
     return pb.ListLedgerAlarmsResponse(alarms=alarms, more=more)
 
 
-def _refused_owners(node: Node) -> dict[str, str]:
+def _refused_owners(node: CustodianNode) -> dict[str, str]:
     """Applies the checks that a release applies to the identity in each owner's file."""
     revocations = node.withdrawn.current()
     refused = {}
@@ -433,7 +433,7 @@ def _refused_owners(node: Node) -> dict[str, str]:
     return refused
 
 
-def _ceremonies(node: Node, skip: int) -> tuple[list[pb.CeremonyState], bool]:
+def _ceremonies(node: CustodianNode, skip: int) -> tuple[list[pb.CeremonyState], bool]:
     """The next ceremonies, the latest first, and whether there are more."""
     query = "SELECT ceremony_id FROM ceremonies ORDER BY updated_at DESC, ceremony_id DESC LIMIT ? OFFSET ?"
     rows = (node.keystore.ceremony(str(found)) for (found,) in node.keystore.select(query, _LISTED + 1, skip))
@@ -455,7 +455,7 @@ def _ceremonies(node: Node, skip: int) -> tuple[list[pb.CeremonyState], bool]:
     )
 
 
-def _leases(node: Node, skip: int) -> tuple[list[pb.LeaseState], bool]:
+def _leases(node: CustodianNode, skip: int) -> tuple[list[pb.LeaseState], bool]:
     leases = node.leases.all(int(node.clock()), skip, _LISTED + 1)
     names = pb.LeaseState.DESCRIPTOR.fields_by_name
     return fill_page((pb.LeaseState(**{name: getattr(each, name) for name in names}) for each in leases), _LISTED)
@@ -464,7 +464,7 @@ def _leases(node: Node, skip: int) -> tuple[list[pb.LeaseState], bool]:
 def _require_newer_coordinator(envelope: bytes) -> None:
     """Raise ``UNSUPPORTED`` if the coordinator is too old for a ceremony that needs ceremony keys."""
     plan = CeremonyPlan.parse(peek_payload(envelope, PLAN_TYPE, "ceremony plan"))
-    if plan.kind is not Kind.DESTROY:
+    if plan.kind is not CeremonyKind.DESTROY:
         raise RefusedError(
             Reason.UNSUPPORTED,
             f"the coordinator's version is too old to {plan.kind} epochs with this custodian",

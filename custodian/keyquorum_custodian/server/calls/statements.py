@@ -5,33 +5,33 @@ from __future__ import annotations
 from itertools import islice
 
 from keyquorum_core.changes.rules import NO_HISTORY
-from keyquorum_core.changes.statement import MAX_ASKED, MAX_OWNERS, Question, Statement
+from keyquorum_core.changes.statement import MAX_ASKED, MAX_OWNERS, LedgerStatement, Question
 from keyquorum_core.errors import RefusedError
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.server.calls.subjects import subjects
 
 
-def state(node: Node, question: Question) -> Statement:
+def state(node: CustodianNode, question: Question) -> LedgerStatement:
     """Raises an error whenever this custodian would not cosign, and ``ROSTER`` if the ledger decides nothing."""
     changes, witness = node.changes, node.witness
-    node.reader.require_deciding()
+    node.reader.require_committing_ledger()
     node.restore_state.require_proved()
     witness.require_quiet()
     node.reader.require_complete()
     indexes = {each: index for each in question.changes if (index := changes.index_of(each)) is not None}
-    history, decided_time = changes.before(changes.decided_size)
+    history, decided_time = changes.before(changes.committed_size)
     held_back = {digest for each in changes.held_back for digest in each()}
     # A caller must learn about the changes that it asked for, however many others wait.
     shown = sorted(held_back, key=lambda digest: digest not in indexes)[:MAX_ASKED]
     keys = {each: held for each in question.keys if (held := node.older_epochs.stated(each)) is not None}
     fingerprint, owners = _owner(node, question.owner) if question.owner else ("", ())
-    return Statement(
+    return LedgerStatement(
         cluster_id=changes.cluster_id,
         nonce=question.nonce,
         roster=node.roster_digest,
         ledger_roster="" if changes.roster is None else changes.roster.digest,
         size=node.reader.read,
-        decided_size=changes.decided_size,
+        committed_size=changes.committed_size,
         time=int(node.clock()),
         decided_at=witness.decided_at,
         max_decision_age=node.config.max_decision_age,
@@ -39,11 +39,11 @@ def state(node: Node, question: Question) -> Statement:
         decided_time=decided_time,
         history=history,
         knows=question.history if changes.knows(question.history) else "",
-        knows_decided=changes.knows(question.history or NO_HISTORY, changes.decided_size),
+        knows_decided=changes.knows(question.history or NO_HISTORY, changes.committed_size),
         topics=changes.states_of(question.topics),
         asked=question.changes,
         applied=tuple(indexes),
-        decided=tuple(each for each, index in indexes.items() if index < changes.decided_size),
+        decided=tuple(each for each, index in indexes.items() if index < changes.committed_size),
         held_back=tuple(sorted(shown)),
         leaving=changes.leaving(),
         subject=question.subject,
@@ -58,11 +58,11 @@ def state(node: Node, question: Question) -> Statement:
     )
 
 
-def _passed_on(node: Node, question: Question) -> str:
+def _passed_on(node: CustodianNode, question: Question) -> str:
     return node.gate.checks.rights.passed_on(question.owner, question.topics, node.withdrawn.current())
 
 
-def _owner(node: Node, name: str) -> tuple[str, tuple[str, ...]]:
+def _owner(node: CustodianNode, name: str) -> tuple[str, tuple[str, ...]]:
     """The fingerprint of this owner, or else the names of some that exist."""
     # Callers encrypt to this identity, and a revoked one may be stolen.
     revocations = node.withdrawn.current()

@@ -10,17 +10,17 @@ from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import JOB_ID, MAX_INTEGER, SHA256_HEX
 from keyquorum_core.operators.bulletin import BulletinKind
-from keyquorum_core.subjects import INEFFECTIVE_SUBJECT, MAX_FOUND, Known, find, is_beginning
+from keyquorum_core.subjects import INEFFECTIVE_SUBJECT, MAX_FOUND, KnownSubject, find, is_beginning
 from keyquorum_core.workloads import KEYS_SUBJECT
 from keyquorum_custodian.keystore.database import blob
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import CustodianNode
 
 T = TypeVar("T")
 _RECENT: Final = "number > (SELECT max(number) FROM releases) - 100000"
 """No release is answered while this custodian searches."""
 
 
-def subjects(node: Node, asked: str) -> tuple[str, ...]:
+def subjects(node: CustodianNode, asked: str) -> tuple[str, ...]:
     """``asked`` is ``TARGET TEXT``."""
     if asked == INEFFECTIVE_SUBJECT:
         return node.ineffective_entries.sentences()
@@ -31,75 +31,78 @@ def subjects(node: Node, asked: str) -> tuple[str, ...]:
     return find(text, _SOURCES[target](node, text)) if target in _SOURCES else ()
 
 
-def _owners(node: Node, text: str) -> Iterator[Known]:
+def _owners(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     # A name never means its heir: who revokes someone that has left must not stop the one who took over.
     for name, identity in node.owners.all().items():
         # An owner could take the fingerprint of another identity as its name.
-        yield Known.owner(identity) if SHA256_HEX.fullmatch(name) else Known.owner(identity, name)
+        yield KnownSubject.owner(identity) if SHA256_HEX.fullmatch(name) else KnownSubject.owner(identity, name)
 
 
-def _released(node: Node, before: str, beginning: str, length: int) -> Iterator[Known]:
+def _released(node: CustodianNode, before: str, beginning: str, length: int) -> Iterator[KnownSubject]:
     """The values of this ``length`` that follow the text ``before`` in the recent leaves, which are canonical JSON."""
     # Each value counts once. Many releases to one worker could hide another whose digest begins alike.
     value = "DISTINCT substr(leaf, instr(leaf, ?) + ?, ?)"
     query = f"SELECT {value} FROM releases WHERE {_RECENT} AND instr(leaf, ?) LIMIT {MAX_FOUND}"  # noqa: S608
     sought = (before + beginning).encode()
-    return (Known(blob(each).decode()) for (each,) in node.keystore.select(query, sought, len(before), length, sought))
+    return (
+        KnownSubject(blob(each).decode())
+        for (each,) in node.keystore.select(query, sought, len(before), length, sought)
+    )
 
 
-def _jobs(node: Node, text: str) -> Iterator[Known]:
+def _jobs(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     if JOB_ID.fullmatch(text):
         yield from _released(node, '"job_id":"', text, len(text))
 
 
-def _workers(node: Node, text: str) -> Iterator[Known]:
+def _workers(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     if is_beginning(text):
         yield from _released(node, '"recipient":"worker","recipient_sha256":"', text, 64)
-    yield from (Known(each.removeprefix("worker:")) for each in _quarantined(node) if each.startswith("worker:"))
+    yield from (KnownSubject(each.removeprefix("worker:")) for each in _quarantined(node) if each.startswith("worker:"))
 
 
-def _versions(node: Node, kind: BulletinKind[T]) -> Iterator[T]:
+def _versions(node: CustodianNode, kind: BulletinKind[T]) -> Iterator[T]:
     # In a replaced document, a name can mean another machine or image. A lift would bring that one back.
     versions = node.bulletins.known(kind)
-    if versions.decided_upcoming is None and versions.last is not None:
+    if versions.committed_upcoming is None and versions.last is not None:
         yield versions.last.value
     # The coordinator could ask only custodians whose review is late, and so have a replaced chip or image revoked.
     yield from (each.value for each in versions.upcoming)
 
 
-def _hardware(node: Node, text: str) -> Iterator[Known]:
+def _hardware(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     for inventory in _versions(node, INVENTORY):
-        yield from (Known(str(each), (machine.name,)) for each, machine in inventory.machines.items())
-    yield from (Known(each) for each in _quarantined(node) if not each.startswith("worker:"))
+        yield from (KnownSubject(str(each), (machine.name,)) for each, machine in inventory.machines.items())
+    yield from (KnownSubject(each) for each in _quarantined(node) if not each.startswith("worker:"))
 
 
-def _quarantined(node: Node) -> Iterator[str]:
+def _quarantined(node: CustodianNode) -> Iterator[str]:
     return (subject for each in node.quarantine.entries() for subject in each.subjects)
 
 
-def _measurements(node: Node, text: str) -> Iterator[Known]:
+def _measurements(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     for reference in _versions(node, REFERENCE_VALUES):
-        yield from (Known(f"{kind}:{value}", (name,)) for kind, name, value in reference.measurements())
+        yield from (KnownSubject(f"{kind}:{value}", (name,)) for kind, name, value in reference.measurements())
 
 
-def _policies(node: Node, text: str) -> Iterator[Known]:
+def _policies(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     if digest := node.bulletins.digest("policy"):
-        yield Known(digest)
+        yield KnownSubject(digest)
     for topic in (Topic("policy"), Topic("policy", "coordinator")):
         size = MAX_INTEGER
         while (found := node.changes.at(topic.tag, size)) is not None:
-            yield Known(found.digest)
+            yield KnownSubject(found.digest)
             size = found.index
     query = f"SELECT DISTINCT policy_sha256 FROM releases WHERE {_RECENT} AND policy_sha256 <> ''"  # noqa: S608
-    yield from (Known(str(digest)) for (digest,) in node.keystore.select(query))
+    yield from (KnownSubject(str(digest)) for (digest,) in node.keystore.select(query))
 
 
-def _rosters(node: Node, text: str) -> Iterator[Known]:
+def _rosters(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     rows = node.keystore.select("SELECT digest, version FROM rosters")
-    return (Known(str(digest), (str(version),)) for digest, version in rows)
+    return (KnownSubject(str(digest), (str(version),)) for digest, version in rows)
 
 
-_SOURCES: Final[dict[str, Callable[[Node, str], Iterator[Known]]]] = {
+_SOURCES: Final[dict[str, Callable[[CustodianNode, str], Iterator[KnownSubject]]]] = {
     "job": _jobs,
     "owner": _owners,
     "worker": _workers,

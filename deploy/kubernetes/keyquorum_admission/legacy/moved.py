@@ -16,12 +16,33 @@ MODULES: Final = {
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_admission.config": {
+        "Settings": "keyquorum_admission.config:AdmissionSettings",
         "WorkerConfig": "keyquorum_admission.config:WorkerSettings",
+    },
+    "keyquorum_admission.manifests": {
+        "Verdict": "keyquorum_admission.manifests:ManifestVerdict",
+    },
+    "keyquorum_admission.metrics": {
+        "Metrics": "keyquorum_admission.metrics:AdmissionMetrics",
     },
     "keyquorum_admission.pods.findings": {
         "Finding": "keyquorum_admission.pods.findings:PodFinding",
     },
+    "keyquorum_admission.pods.marks": {
+        "judge_marks": "keyquorum_admission.pods.marks:judge_derived_entries",
+    },
+    "keyquorum_admission.pods.tree": {
+        "Node": "keyquorum_admission.pods.tree:JsonNode",
+    },
+    "keyquorum_admission.pods.workloads": {
+        "Workload": "keyquorum_admission.pods.workloads:PodOwner",
+    },
     "keyquorum_admission.review": {
+        "Answer": "keyquorum_admission.review:AdmissionAnswer",
         "Review": "keyquorum_admission.review:AdmissionReview",
+        "Seat": "keyquorum_admission.review:Webhook",
+    },
+    "keyquorum_admission.server": {
+        "Certificate": "keyquorum_admission.server:ReloadingCertificate",
     },
 }

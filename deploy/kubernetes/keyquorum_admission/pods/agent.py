@@ -8,10 +8,10 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from keyquorum_admission.config import Settings
+from keyquorum_admission.config import AdmissionSettings
 from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.marks import SERVICE, service_of
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_admission.pods.worker import JOB_ID, WORKER, judge_added, worker_container, worker_volumes
 
 AGENT: Final = "keyquorum-agent"
@@ -24,7 +24,7 @@ _ALL_GPUS: Final = {"name": "VISIBLE_CDI_DEVICES", "value": "nvidia.com/gpu=all"
 A resource limit would not do: Kubernetes would give the agent a GPU of its own."""
 
 
-def agent_container(settings: Settings, pod: Node) -> dict[str, Any]:
+def agent_container(settings: AdmissionSettings, pod: JsonNode) -> dict[str, Any]:
     worker = worker_container(settings, pod)
     config, memory, *device = worker["volumeMounts"]
     del worker["env"]
@@ -46,18 +46,18 @@ def agent_container(settings: Settings, pod: Node) -> dict[str, Any]:
     }
 
 
-def agent_volumes(settings: Settings, pod: Node) -> list[dict[str, Any]]:
+def agent_volumes(settings: AdmissionSettings, pod: JsonNode) -> list[dict[str, Any]]:
     config, memory, *device = worker_volumes(settings, pod)
     return [config, memory | {"name": SERVICE_VOLUME}, *device]
 
 
-def _others(pod: Node) -> list[tuple[str, int, Node]]:
+def _others(pod: JsonNode) -> list[tuple[str, int, JsonNode]]:
     """Each container except the agent, with its list and position."""
     found = [(name, at, each) for name in _LISTS for at, each in enumerate(pod.at("spec", name).items())]
     return [each for each in found if (each[0], each[2].child("name").text()) != (_LISTS[0], AGENT)]
 
 
-def _uses_gpus(pod: Node) -> bool:
+def _uses_gpus(pod: JsonNode) -> bool:
     """NVIDIA's device plugin calls its resource ``nvidia.com/pgpu``, or names it after the GPU's model."""
     limits = (container.at("resources", "limits").members() for _, _, container in _others(pod))
     return any(
@@ -65,7 +65,7 @@ def _uses_gpus(pod: Node) -> bool:
     )
 
 
-def beside_agent(container: Node) -> object:
+def beside_agent(container: JsonNode) -> object:
     """Returns one of the pod's own containers with the agent's folder, and without the right to make devices."""
     if not container.present:
         return container.value
@@ -81,13 +81,13 @@ def beside_agent(container: Node) -> object:
     return out
 
 
-def _makes_devices(container: Node) -> bool:
+def _makes_devices(container: JsonNode) -> bool:
     """Runtimes grant MKNOD by default, and Kata can let a container open any device of the guest that it names."""
     dropped = container.at("securityContext", "capabilities", "drop").items()
     return not any(each.text() in ("ALL", "MKNOD") for each in dropped)
 
 
-def judge_agent(settings: Settings, pod: Node) -> list[PodFinding]:
+def judge_agent(settings: AdmissionSettings, pod: JsonNode) -> list[PodFinding]:
     """Checks that the pod has exactly this agent and no worker, and that only the agent can change its folder."""
     findings = judge_added(settings, pod, _LISTS[0], agent_container(settings, pod), agent_volumes(settings, pod))
     annotations, service = pod.at("metadata", "annotations"), service_of(pod) or ""

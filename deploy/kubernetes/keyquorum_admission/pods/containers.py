@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from keyquorum_admission.config import PINNED, Settings
+from keyquorum_admission.config import PINNED, AdmissionSettings
 from keyquorum_admission.pods.findings import PodFinding, Rule
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_admission.pods.worker import WORKER, WORKER_VOLUMES
 
 _CAPABILITIES: Final = frozenset({"NET_BIND_SERVICE"})
 _SOURCES: Final = frozenset({"fieldRef", "resourceFieldRef", "configMapKeyRef", "fileKeyRef"})
 
 
-def judge_container(settings: Settings, container: Node, *, is_worker: bool = False) -> list[PodFinding]:
+def judge_container(settings: AdmissionSettings, container: JsonNode, *, is_worker: bool = False) -> list[PodFinding]:
     """Checks a container from any of a pod's three lists. For a worker or agent, :func:`judge_added` checks more."""
     findings = []
     if not (is_worker and settings.worker.namespaces):  # judge_added() compares that context with the configured one
@@ -34,7 +34,7 @@ def judge_container(settings: Settings, container: Node, *, is_worker: bool = Fa
     return findings
 
 
-def judge_security_context(context: Node) -> list[PodFinding]:
+def judge_security_context(context: JsonNode) -> list[PodFinding]:
     """Checks the security context of a container or a pod."""
     findings = []
     if context.child("privileged").flag():
@@ -62,7 +62,7 @@ def judge_security_context(context: Node) -> list[PodFinding]:
     return findings
 
 
-def _image(settings: Settings, image: Node) -> list[PodFinding]:
+def _image(settings: AdmissionSettings, image: JsonNode) -> list[PodFinding]:
     pinned = PINNED.fullmatch(image.text())
     if pinned is None:
         shown = image.text()[:200] or "nothing"
@@ -74,7 +74,7 @@ def _image(settings: Settings, image: Node) -> list[PodFinding]:
     return []
 
 
-def _secrets(settings: Settings, container: Node) -> list[PodFinding]:
+def _secrets(settings: AdmissionSettings, container: JsonNode) -> list[PodFinding]:
     """Finds environment variables that contain a key or come from a Secret. Their values are never shown."""
     findings = []
     for source in container.child("envFrom").items():

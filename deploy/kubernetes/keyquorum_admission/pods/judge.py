@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from typing import Final
 
-from keyquorum_admission.config import PINNED, Settings
+from keyquorum_admission.config import PINNED, AdmissionSettings
 from keyquorum_admission.pods.agent import AGENT, judge_agent
 from keyquorum_admission.pods.containers import judge_container, judge_security_context
 from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.marks import (
     MARK,
     is_marked,
-    judge_marks,
+    judge_derived_entries,
     keeps_its_pods,
     requires_attestation,
     service_of,
 )
 from keyquorum_admission.pods.mutate import as_its_pods
 from keyquorum_admission.pods.placement import judge_placement
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_admission.pods.worker import WORKER, WORKER_VOLUMES, device_of, judge_worker
-from keyquorum_admission.pods.workloads import Workload
+from keyquorum_admission.pods.workloads import PodOwner
 
 _HOST_FLAGS: Final = ("hostNetwork", "hostPID", "hostIPC", "shareProcessNamespace")
 _VOLUMES: Final = frozenset(
@@ -34,7 +34,9 @@ _RUNTIME_PREFIXES: Final = ("io.katacontainers.", "io.kubernetes.cri-o.", "cri-o
 _APPARMOR: Final = "container.apparmor.security.beta.kubernetes.io/"
 
 
-def judge(settings: Settings, workload: Workload, old: Workload | None, by_namespace: bool) -> list[PodFinding]:
+def judge(
+    settings: AdmissionSettings, workload: PodOwner, old: PodOwner | None, by_namespace: bool
+) -> list[PodFinding]:
     """Returns all rules that the object breaks, or none if it does not have to attest.
 
     ``old`` is the object before an update. A template is judged by the pods that it would give now. Raises
@@ -42,7 +44,7 @@ def judge(settings: Settings, workload: Workload, old: Workload | None, by_names
     """
     if keeps_its_pods(workload, old):
         return []
-    findings = judge_marks(workload, old, by_namespace)
+    findings = judge_derived_entries(workload, old, by_namespace)
     if not requires_attestation(workload, by_namespace):
         return findings
     if old is not None and _ending(workload, old):
@@ -64,7 +66,7 @@ def judge(settings: Settings, workload: Workload, old: Workload | None, by_names
     return findings + broken
 
 
-def _judge_pod(settings: Settings, pod: Node) -> list[PodFinding]:
+def _judge_pod(settings: AdmissionSettings, pod: JsonNode) -> list[PodFinding]:
     findings = judge_placement(settings, pod)
     findings += _host(pod.child("spec"))
     findings += _annotations(settings, pod.at("metadata", "annotations"))
@@ -83,7 +85,7 @@ def _judge_pod(settings: Settings, pod: Node) -> list[PodFinding]:
     return findings + (judge_agent if serves else judge_worker)(settings, pod)
 
 
-def _ending(workload: Workload, old: Workload) -> bool:
+def _ending(workload: PodOwner, old: PodOwner) -> bool:
     """Whether the object is being deleted and the pod does not change. Only the API server can set the timestamp."""
     return (
         old.root.at("metadata", "deletionTimestamp").present
@@ -91,7 +93,7 @@ def _ending(workload: Workload, old: Workload) -> bool:
     )
 
 
-def _runs_on(pod: Node, old: Node) -> bool:
+def _runs_on(pod: JsonNode, old: JsonNode) -> bool:
     """Whether a Pod had its mark before this update, and keeps its containers."""
     lists = ("initContainers", "containers", "ephemeralContainers")
     return is_marked(old.child("metadata")) and all(
@@ -99,7 +101,7 @@ def _runs_on(pod: Node, old: Node) -> bool:
     )
 
 
-def _node_name(workload: Workload, old: Workload | None) -> list[PodFinding]:
+def _node_name(workload: PodOwner, old: PodOwner | None) -> list[PodFinding]:
     """Refuses pods that name their node: they would bypass the scheduler, and so the node selector.
 
     A pod that was already scheduled has a node name, which is allowed.
@@ -113,7 +115,7 @@ def _node_name(workload: Workload, old: Workload | None) -> list[PodFinding]:
     return [PodFinding(Rule.NODE_NAME, name.path, message, "nothing", name.text()[:100])]
 
 
-def _host(spec: Node) -> list[PodFinding]:
+def _host(spec: JsonNode) -> list[PodFinding]:
     message = "the pod shares a namespace that only the worker may use"
     findings = [
         PodFinding(Rule.HOST, spec.child(name).path, message, "false", "true")
@@ -123,7 +125,7 @@ def _host(spec: Node) -> list[PodFinding]:
     return findings + judge_security_context(spec.child("securityContext"))
 
 
-def _annotations(settings: Settings, annotations: Node) -> list[PodFinding]:
+def _annotations(settings: AdmissionSettings, annotations: JsonNode) -> list[PodFinding]:
     findings = []
     for name, value in annotations.texts().items():
         field = f"{annotations.path}[{name[:100]!r}]"
@@ -142,7 +144,7 @@ def _annotations(settings: Settings, annotations: Node) -> list[PodFinding]:
     return findings
 
 
-def _mounted(pod: Node) -> set[str]:
+def _mounted(pod: JsonNode) -> set[str]:
     return {
         mount.child("name").text()
         for name in ("initContainers", "containers", "ephemeralContainers")
@@ -151,7 +153,7 @@ def _mounted(pod: Node) -> set[str]:
     }
 
 
-def _volumes(pod: Node, device: str) -> list[PodFinding]:
+def _volumes(pod: JsonNode, device: str) -> list[PodFinding]:
     findings = []
     for volume in pod.at("spec", "volumes").items():
         name = volume.child("name").text()
@@ -183,7 +185,7 @@ def _volumes(pod: Node, device: str) -> list[PodFinding]:
     return findings
 
 
-def _projected(source: Node) -> list[PodFinding]:
+def _projected(source: JsonNode) -> list[PodFinding]:
     findings = []
     for part in source.child("sources").items():
         for kind, value in part.members().items():
@@ -198,6 +200,6 @@ def _projected(source: Node) -> list[PodFinding]:
     return findings
 
 
-def _secret(node: Node) -> PodFinding:
+def _secret(node: JsonNode) -> PodFinding:
     message = "the cluster's operators can read Secrets: keys must be only in the worker's memory"
     return PodFinding(Rule.SECRET, node.path, message, "no Secret", "a Secret")

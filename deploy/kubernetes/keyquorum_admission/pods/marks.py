@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from keyquorum_admission.pods.findings import PodFinding, Rule
-from keyquorum_admission.pods.tree import Node
-from keyquorum_admission.pods.workloads import Workload
+from keyquorum_admission.pods.tree import JsonNode
+from keyquorum_admission.pods.workloads import PodOwner
 
 MARK: Final = "compute.secure/require-attestation"
 SERVICE: Final = "compute.secure/service"
@@ -18,7 +18,7 @@ SERVICE: Final = "compute.secure/service"
 _VALUES: Final = '"true" or "false"'
 
 
-def _values(metadata: Node) -> list[tuple[str, str]]:
+def _values(metadata: JsonNode) -> list[tuple[str, str]]:
     """Returns the path and value of each mark in the metadata."""
     return [
         (f"{node.path}[{MARK!r}]", found)
@@ -27,20 +27,20 @@ def _values(metadata: Node) -> list[tuple[str, str]]:
     ]
 
 
-def is_marked(metadata: Node) -> bool:
+def is_marked(metadata: JsonNode) -> bool:
     return any(value == "true" for _, value in _values(metadata))
 
 
-def service_of(pod: Node) -> str | None:
+def service_of(pod: JsonNode) -> str | None:
     return pod.at("metadata", "annotations").texts().get(SERVICE)
 
 
-def requires_attestation(workload: Workload, by_namespace: bool) -> bool:
+def requires_attestation(workload: PodOwner, by_namespace: bool) -> bool:
     """Whether the pod must attest, because of its namespace or of a mark on the object, its templates or the pod."""
     return by_namespace or any(map(is_marked, workload.metadata())) or service_of(workload.pod) is not None
 
 
-def keeps_its_pods(workload: Workload, old: Workload | None) -> bool:
+def keeps_its_pods(workload: PodOwner, old: PodOwner | None) -> bool:
     """Whether an update changes no mark and nothing that is checked in the pod.
 
     Scaling, pausing and removing a finalizer are such updates. They are always allowed: each new pod is judged itself.
@@ -53,7 +53,7 @@ def keeps_its_pods(workload: Workload, old: Workload | None) -> bool:
     return all(workload.pod.at(*each).value == old.pod.at(*each).value for each in parts)
 
 
-def judge_marks(workload: Workload, old: Workload | None, by_namespace: bool) -> list[PodFinding]:
+def judge_derived_entries(workload: PodOwner, old: PodOwner | None, by_namespace: bool) -> list[PodFinding]:
     """Checks the marks themselves. ``old`` is the object before an update."""
     findings = []
     required = requires_attestation(workload, by_namespace)
@@ -73,7 +73,7 @@ def judge_marks(workload: Workload, old: Workload | None, by_namespace: bool) ->
     return findings
 
 
-def judge_namespace(namespace: Node, old: Node | None) -> list[PodFinding]:
+def judge_namespace(namespace: JsonNode, old: JsonNode | None) -> list[PodFinding]:
     """Checks the mark on a Namespace."""
     metadata = namespace.child("metadata")
     labels, annotations = metadata.child("labels"), metadata.child("annotations")
@@ -92,7 +92,7 @@ def judge_namespace(namespace: Node, old: Node | None) -> list[PodFinding]:
     return findings
 
 
-def _removed(metadata: Node) -> PodFinding:
+def _removed(metadata: JsonNode) -> PodFinding:
     field = f"{metadata.path}.labels/annotations[{MARK!r}]"
     return PodFinding(
         Rule.MARK, field, "the mark cannot be removed; delete the object instead", '"true"', "another value, or no mark"

@@ -11,28 +11,28 @@ import hashlib
 import json
 from typing import Any, Final
 
-from keyquorum_admission.config import Settings
+from keyquorum_admission.config import AdmissionSettings
 from keyquorum_admission.pods.agent import AGENT, SERVICE_VOLUME, agent_container, agent_volumes, beside_agent
 from keyquorum_admission.pods.findings import PodFinding
 from keyquorum_admission.pods.marks import (
     MARK,
     is_marked,
-    judge_marks,
+    judge_derived_entries,
     keeps_its_pods,
     requires_attestation,
     service_of,
 )
 from keyquorum_admission.pods.patch import Patch
 from keyquorum_admission.pods.placement import judge_placement
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_admission.pods.worker import WORKER, WORKER_VOLUMES, worker_container, worker_volumes
-from keyquorum_admission.pods.workloads import Workload
+from keyquorum_admission.pods.workloads import PodOwner
 
 _STAMP: Final = "compute.secure/settings"
 
 
 def complete(
-    settings: Settings, workload: Workload, old: Workload | None, by_namespace: bool
+    settings: AdmissionSettings, workload: PodOwner, old: PodOwner | None, by_namespace: bool
 ) -> tuple[Patch, list[PodFinding]]:
     """Returns the changes, and findings where the object contradicts them.
 
@@ -42,7 +42,7 @@ def complete(
     draft = _Draft(settings, workload, old)
     if keeps_its_pods(workload, old):  # a change would start a rollout
         return draft.patch, []
-    findings = judge_marks(workload, old, by_namespace)
+    findings = judge_derived_entries(workload, old, by_namespace)
     fixed = old is not None and workload.template_is_fixed
     # A Deployment whose ReplicaSet has another template than its own creates new ReplicaSets without end.
     copied = workload.kind == "ReplicaSet" and workload.controlled
@@ -56,7 +56,7 @@ def complete(
     return draft.patch, judge_placement(settings, as_its_pods(settings, draft.result, old).pod)
 
 
-def as_its_pods(settings: Settings, workload: Workload, old: Workload | None) -> Workload:
+def as_its_pods(settings: AdmissionSettings, workload: PodOwner, old: PodOwner | None) -> PodOwner:
     """Returns a workload that must attest, with its template as the webhook would complete a pod of it now."""
     draft = _Draft(settings, workload, old)
     draft.place()
@@ -67,15 +67,15 @@ def as_its_pods(settings: Settings, workload: Workload, old: Workload | None) ->
 class _Draft:
     """An object and the changes to its pod so far."""
 
-    def __init__(self, settings: Settings, workload: Workload, old: Workload | None) -> None:
+    def __init__(self, settings: AdmissionSettings, workload: PodOwner, old: PodOwner | None) -> None:
         self._settings = settings
         self._asked = workload
         self._old = old
         self.patch = Patch(workload.root.members())
 
     @property
-    def result(self) -> Workload:
-        return Workload(self._asked.kind, Node(self.patch.document, self._asked.root.path), self._asked.pod_path)
+    def result(self) -> PodOwner:
+        return PodOwner(self._asked.kind, JsonNode(self.patch.document, self._asked.root.path), self._asked.pod_path)
 
     def set(self, path: tuple[str, ...], value: object) -> None:
         if self.result.pod.at(*path).value != value:
@@ -127,7 +127,7 @@ class _Draft:
         self.set(("spec", "volumes"), [*(each.value for each in kept), *missing])
         self.set(("metadata", "annotations", _STAMP), "-".join(stamp))
 
-    def _put(self, among: str, container: dict[str, Any], replaced: Node | None, serves: bool) -> None:
+    def _put(self, among: str, container: dict[str, Any], replaced: JsonNode | None, serves: bool) -> None:
         spec = self.result.pod.child("spec")
         others = [each for each in spec.child(among).items() if replaced is None or each.path != replaced.path]
         if not serves:
@@ -144,7 +144,7 @@ class _Draft:
             return self._asked.controlled
         return self._old.pod.at("spec", member).value == self._asked.pod.at("spec", member).value
 
-    def _chose_resources(self, among: str, container: Node) -> bool:
+    def _chose_resources(self, among: str, container: JsonNode) -> bool:
         """Whether the author of this request wrote the container's resources."""
         if self._old is None:
             return not self._asked.controlled
@@ -152,7 +152,7 @@ class _Draft:
         return before is None or before.child("resources").value != container.child("resources").value
 
 
-def _named(items: Node, name: str) -> Node | None:
+def _named(items: JsonNode, name: str) -> JsonNode | None:
     return next((each for each in items.items() if each.child("name").text() == name), None)
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from keyquorum_admission.config import Settings
+from keyquorum_admission.config import AdmissionSettings
 from keyquorum_admission.pods.findings import PodFinding, Rule
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 
 
-def judge_placement(settings: Settings, pod: Node) -> list[PodFinding]:
+def judge_placement(settings: AdmissionSettings, pod: JsonNode) -> list[PodFinding]:
     spec = pod.child("spec")
     findings = []
     runtime_class = spec.child("runtimeClassName")

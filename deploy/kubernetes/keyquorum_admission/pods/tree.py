@@ -12,7 +12,7 @@ from keyquorum_core.errors import MalformedError, Reason
 _MAX_ITEMS: Final = 10_000
 
 
-class Node:
+class JsonNode:
     """A value and its path. Accessors raise :class:`MalformedError` if the value has another type."""
 
     __slots__ = ("path", "value")
@@ -38,24 +38,24 @@ class Node:
             self._fail("object")
         return self.value
 
-    def child(self, name: str) -> Node:
-        return Node(self.members().get(name), f"{self.path}.{name}" if self.path else name)
+    def child(self, name: str) -> JsonNode:
+        return JsonNode(self.members().get(name), f"{self.path}.{name}" if self.path else name)
 
-    def at(self, *names: str) -> Node:
+    def at(self, *names: str) -> JsonNode:
         """The node that these members lead to."""
         found = self
         for name in names:
             found = found.child(name)
         return found
 
-    def items(self) -> list[Node]:
+    def items(self) -> list[JsonNode]:
         if self.value is None:
             return []
         if not isinstance(self.value, list):
             self._fail("list")
         if len(self.value) > _MAX_ITEMS:
             self._fail(f"list of at most {_MAX_ITEMS} items")
-        return [Node(item, f"{self.path}[{index}]") for index, item in enumerate(self.value)]
+        return [JsonNode(item, f"{self.path}[{index}]") for index, item in enumerate(self.value)]
 
     def text(self) -> str:
         """The string, or an empty one if there is no value."""
@@ -75,7 +75,7 @@ class Node:
 
     def texts(self) -> dict[str, str]:
         """The map of strings to strings, such as labels, annotations or selectors."""
-        return {name: Node(value, f"{self.path}[{name!r}]").text() for name, value in self.members().items()}
+        return {name: JsonNode(value, f"{self.path}[{name!r}]").text() for name, value in self.members().items()}
 
 
 def _json_type(value: object) -> str:

@@ -11,10 +11,10 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from keyquorum_admission.config import PINNED, Settings
+from keyquorum_admission.config import PINNED, AdmissionSettings
 from keyquorum_admission.pods.findings import PodFinding, Rule
 from keyquorum_admission.pods.marks import service_of
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 
 WORKER: Final = "keyquorum-worker"
 JOB_ID: Final = "compute.secure/job-id"
@@ -62,19 +62,19 @@ _FREE: Final = frozenset({"resources", "resizePolicy"})
 """Members that other controllers may set freely. They can slow a worker down, but not reveal its data."""
 
 
-def device_of(settings: Settings, pod: Node) -> str:
+def device_of(settings: AdmissionSettings, pod: JsonNode) -> str:
     """The path of the attestation device in the pod's guest. It is empty if none is configured."""
     runtime_class = pod.at("spec", "runtimeClassName").text() or settings.runtime_classes[0]
     return settings.worker.devices.get(runtime_class, "")
 
 
-def _job_devices(settings: Settings, pod: Node) -> dict[str, str]:
+def _job_devices(settings: AdmissionSettings, pod: JsonNode) -> dict[str, str]:
     """The devices for jobs on several machines and for streamed data sets, by volume. An agent runs no jobs."""
     known = ((_TUNNEL, "/dev/net/tun", settings.worker.nodes), (_FUSE, "/dev/fuse", settings.worker.stream))
     return {name: path for name, path, wanted in known if wanted and service_of(pod) is None}
 
 
-def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
+def worker_container(settings: AdmissionSettings, pod: JsonNode) -> dict[str, Any]:
     """Returns the worker's container for a pod.
 
     The worker runs the job in the pod's annotation. Without one, it runs one job if the pod can end, or else job after
@@ -113,7 +113,7 @@ def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
     }
 
 
-def worker_volumes(settings: Settings, pod: Node) -> list[dict[str, Any]]:
+def worker_volumes(settings: AdmissionSettings, pod: JsonNode) -> list[dict[str, Any]]:
     items = [{"key": name, "path": name} for name in ("tls.crt", "tls.key")]
     volumes: list[dict[str, Any]] = [
         {
@@ -135,7 +135,7 @@ def worker_volumes(settings: Settings, pod: Node) -> list[dict[str, Any]]:
     return volumes
 
 
-def judge_worker(settings: Settings, pod: Node) -> list[PodFinding]:
+def judge_worker(settings: AdmissionSettings, pod: JsonNode) -> list[PodFinding]:
     """Checks that the pod has exactly one worker with its volumes, as configured."""
     findings = []
     job = pod.at("metadata", "annotations").texts().get(JOB_ID)
@@ -149,7 +149,7 @@ def judge_worker(settings: Settings, pod: Node) -> list[PodFinding]:
     )
 
 
-def _ungated(container: Node) -> PodFinding:
+def _ungated(container: JsonNode) -> PodFinding:
     message = (
         "this container would run without any attestation. To start it only after an attestation, create a service"
         " (`keyquorum service create`) and name it in the annotation compute.secure/service. To run keyquorum jobs,"
@@ -160,7 +160,7 @@ def _ungated(container: Node) -> PodFinding:
 
 
 def judge_added(
-    settings: Settings, pod: Node, among: str, wanted: dict[str, Any], volumes: list[dict[str, Any]]
+    settings: AdmissionSettings, pod: JsonNode, among: str, wanted: dict[str, Any], volumes: list[dict[str, Any]]
 ) -> list[PodFinding]:
     """Checks that the list ``among`` has the container ``wanted`` exactly once, and the pod has these volumes."""
     findings, spec, name = [], pod.child("spec"), wanted["name"]
@@ -187,7 +187,7 @@ def judge_added(
     return findings
 
 
-def _judge_container(settings: Settings, container: Node, expected: dict[str, Any]) -> list[PodFinding]:
+def _judge_container(settings: AdmissionSettings, container: JsonNode, expected: dict[str, Any]) -> list[PodFinding]:
     findings = []
     image = container.child("image")
     pinned = PINNED.fullmatch(image.text())
@@ -201,7 +201,7 @@ def _judge_container(settings: Settings, container: Node, expected: dict[str, An
     members = {name: value for name, value in container.members().items() if name not in ("image", "volumeMounts")}
     if "env" in members:
         members["env"] = [each.value for each in container.child("env").items() if each.value not in _INDEX] or None
-    findings += _differences(expected, Node(members, container.path))
+    findings += _differences(expected, JsonNode(members, container.path))
     mounts = {each.child("name").text(): each for each in container.child("volumeMounts").items() if not _token(each)}
     count = sum(not _token(each) for each in container.child("volumeMounts").items())
     if len(mounts) != len(wanted_mounts) or count != len(wanted_mounts):
@@ -214,12 +214,12 @@ def _judge_container(settings: Settings, container: Node, expected: dict[str, An
     return findings
 
 
-def _token(mount: Node) -> bool:
+def _token(mount: JsonNode) -> bool:
     """Whether this mount is the service account's token, which the API server adds to every container."""
     return mount.child("mountPath").text() == _TOKEN_PATH and mount.child("readOnly").flag()
 
 
-def _differences(expected: object, actual: Node) -> list[PodFinding]:
+def _differences(expected: object, actual: JsonNode) -> list[PodFinding]:
     """Finds the differences between ``actual`` and ``expected``, except for :data:`_DEFAULTS` and :data:`_FREE`."""
     value = actual.value
     if isinstance(expected, dict) and isinstance(value, dict):

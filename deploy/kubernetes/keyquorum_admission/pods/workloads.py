@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_admission.pods.tree import Node
+from keyquorum_admission.pods.tree import JsonNode
 from keyquorum_core.errors import MalformedError, Reason
 
 _TEMPLATE: Final = ("spec", "template")
@@ -25,15 +25,15 @@ _IMMUTABLE: Final = frozenset({"Pod", "Job"})
 
 
 @dataclass(frozen=True, slots=True)
-class Workload:
+class PodOwner:
     """An object that contains a pod. ``pod_path`` leads to the object with the pod's ``metadata`` and ``spec``."""
 
     kind: str
-    root: Node
+    root: JsonNode
     pod_path: tuple[str, ...]
 
     @property
-    def pod(self) -> Node:
+    def pod(self) -> JsonNode:
         return self.root.at(*self.pod_path)
 
     @property
@@ -46,7 +46,7 @@ class Workload:
         """Whether the object says that a controller made it from a template. Anybody can say so."""
         return any(each.child("controller").flag() for each in self.root.at("metadata", "ownerReferences").items())
 
-    def metadata(self) -> list[Node]:
+    def metadata(self) -> list[JsonNode]:
         """All metadata in which a mark counts, from the object's to the pod's."""
         places = [self.root.child("metadata")]
         at = self.root
@@ -57,7 +57,7 @@ class Workload:
         return places
 
 
-def workload(root: Node, api_version: str, kind: str) -> Workload:
+def workload(root: JsonNode, api_version: str, kind: str) -> PodOwner:
     """Returns the workload in ``root``.
 
     Raises :class:`MalformedError`: ``UNSUPPORTED`` for a kind without a pod, ``MALFORMED`` if the object itself states
@@ -77,4 +77,4 @@ def workload(root: Node, api_version: str, kind: str) -> Workload:
             raise MalformedError(
                 Reason.MALFORMED, f"bad field {root.child(name).path}", expected=expected, actual=stated[:200]
             )
-    return Workload(kind, root, path)
+    return PodOwner(kind, root, path)

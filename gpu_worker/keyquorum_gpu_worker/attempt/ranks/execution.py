@@ -11,18 +11,18 @@ from typing import Any, Final
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.times import duration
 from keyquorum_gpu_worker.attempt.execution import Execution
-from keyquorum_gpu_worker.attempt.holding import Holder
-from keyquorum_gpu_worker.attempt.outputs import Outputs, collect_outputs
+from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
+from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
 from keyquorum_gpu_worker.attempt.ranks.interim import Lines, log_room
 from keyquorum_gpu_worker.attempt.ranks.meeting import ENDED, READY, Meeting
-from keyquorum_gpu_worker.attempt.ranks.parts import Parts, end_of, front_of, sealing_of
+from keyquorum_gpu_worker.attempt.ranks.parts import RankParts, end_of, front_of, sealing_of
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError
 from keyquorum_gpu_worker.environment.provider import Environment
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.plaintext import Sealed
+from keyquorum_gpu_worker.plaintext import EncryptedArtifact
 
 _STOPPED: Final = "another rank has failed"
 _NETWORK_SECONDS: Final = 30
@@ -37,10 +37,10 @@ class RankExecution(Execution):
         self._meeting = meeting
         meeting.restricted = self._data.restricted
         self._log_bytes = log_room(self._with, self._documents) // 2  # the rest is for the ranks in its lines
-        self._parts = Parts(self._with, self._documents, meeting, self._with.waits(self._beat, "uploading"))
+        self._parts = RankParts(self._with, self._documents, meeting, self._with.waits(self._beat, "uploading"))
         self._concluded = False
 
-    async def run(self, files: ExitStack) -> dict[str, Sealed]:
+    async def run(self, files: ExitStack) -> dict[str, EncryptedArtifact]:
         await self._meeting.agreed()
         try:
             sealed = await super().run(files)
@@ -100,7 +100,7 @@ class RankExecution(Execution):
     def _stopped_because(self) -> str:
         return super()._stopped_because() or _STOPPED * self._meeting.failed
 
-    def _holder(self, folder: ScratchFolder, files: ExitStack) -> Holder | None:
+    def _holder(self, folder: ScratchFolder, files: ExitStack) -> HeldResultWriter | None:
         return None if self._meeting.rank else super()._holder(folder, files)
 
     async def _ended(self, folder: ScratchFolder) -> None:
@@ -115,7 +115,7 @@ class RankExecution(Execution):
         if meeting.rank:
             return
         try:
-            await self._parts.fetch_ends()
+            await self._parts.fetch_expiries()
             if folder is not None:
                 await self._parts.fetch_outputs(folder.path)
         except KeyquorumError as error:
@@ -144,15 +144,15 @@ class RankExecution(Execution):
             end.outcome, end.exit_code = ends[rank].outcome, min(1, abs(ends[rank].exit_code))
             end.reason = "a grant withholds the details"
 
-    def _outputs(self, folder: ScratchFolder) -> Outputs:
+    def _outputs(self, folder: ScratchFolder) -> JobOutputs:
         if self._meeting.rank:
             return super()._outputs(folder)
         # The grantee can stop a job between two reviewed steps, by cancelling or starving one of its ranks.
         if self._data.limits is not None and self._end.outcome != "completed":
-            return Outputs({}, "", too_large=False)
+            return JobOutputs({}, "", too_large=False)
         return self._parts.joined(self._data.allowed(collect_outputs(folder, self._parts.room)), self._data.limits)
 
-    async def _last_words(self, sealed: dict[str, Sealed]) -> None:
+    async def _last_words(self, sealed: dict[str, EncryptedArtifact]) -> None:
         meeting, end = self._meeting, self._end
         if not self._concluded:
             meeting.tell(step=ENDED, failed=True)

@@ -16,14 +16,14 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.ranks import kind_of, line_start, rank_checkpoint_binding
 from keyquorum_gpu_worker.attempt.checkpoints import Checkpoints
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
-from keyquorum_gpu_worker.attempt.snapshot import ChangedError, Listing, Snapshots
+from keyquorum_gpu_worker.attempt.snapshot import CheckpointSnapshots, FilesChangedError, Listing
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
@@ -31,7 +31,7 @@ from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
 from keyquorum_gpu_worker.coordinator.transfer import download_through
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure, remove_tree
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed
+from keyquorum_runtime.rpc.claimed import UnverifiedValue
 
 _LABEL_BYTES: Final = 32
 
@@ -71,7 +71,7 @@ class RankInterim(Interim):
     def __init__(
         self,
         around: Surroundings,
-        job: Claimed[pb.Job],
+        job: UnverifiedValue[pb.Job],
         documents: JobDocuments,
         signer: str,
         beat: Heartbeat,
@@ -103,9 +103,9 @@ class _RankCheckpoints(Checkpoints):
     ) -> None:
         most_bytes = documents.manifest.resources.output_mib << 20
 
-        def snapshots_of(label: bytes) -> Snapshots:
+        def snapshots_of(label: bytes) -> CheckpointSnapshots:
             bound = rank_checkpoint_binding(documents.job_id, meeting.rank, label)
-            return Snapshots(folder, key.purpose_key("result"), bound, most_bytes)
+            return CheckpointSnapshots(folder, key.purpose_key("result"), bound, most_bytes)
 
         super().__init__(around, documents, snapshots_of(b""), tell)
         self._kinds = tuple(kind_of(each, meeting.rank) for each in CHECKPOINT_KINDS)
@@ -137,7 +137,7 @@ class _RankCheckpoints(Checkpoints):
         return False
 
     async def _fetch(self, stored: pb.ArtifactState, user: int | None) -> str:
-        def unpack(source: Source) -> tuple[str, Listing]:
+        def unpack(source: ByteSource) -> tuple[str, Listing]:
             label = bytearray(_LABEL_BYTES)
             fill(source, memoryview(label))
             return label.hex(), self._snapshots_of(bytes(label)).restore(source, user)
@@ -178,7 +178,7 @@ class _RankCheckpoints(Checkpoints):
         try:
             listing = self._snapshots.listing()
             self._require_complete_steps(listing)
-        except (ChangedError, KeyquorumError, OSError):
+        except (FilesChangedError, KeyquorumError, OSError):
             return None
         return None if self._saved and not listing else listing
 
@@ -198,12 +198,12 @@ class _RankCheckpoints(Checkpoints):
             if listed:
                 with tempfile.TemporaryFile(dir=spool) as file:
                     stored = await self._store(file)
-        except (ChangedError, KeyquorumError, OSError):
+        except (FilesChangedError, KeyquorumError, OSError):
             await self._step()  # the others wait for this rank
             raise
         await self._step(saved=stored is not None)
         if stored is None or any(note.saved != self._stage for note in self._meeting.notes):
-            raise ChangedError
+            raise FilesChangedError
         self._keep(*stored)
         return True
 

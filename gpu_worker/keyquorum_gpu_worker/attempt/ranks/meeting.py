@@ -15,15 +15,15 @@ from typing import Any, Final
 
 from keyquorum_core.derivation import MOST_KEYS, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.ranks import AGREEMENT_CHECK, Attempt, Card, Note
+from keyquorum_core.job.ranks import AGREEMENT_CHECK, Attempt, Card, RankNote
 from keyquorum_core.times import duration
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, Stop
-from keyquorum_gpu_worker.network.private import Network, Peer
+from keyquorum_gpu_worker.network.private import Network, NetworkPeer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, to_verify
+from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, to_verify
 from keyquorum_runtime.rpc.retry import may_pass
 
 READY: Final = 1
@@ -38,7 +38,7 @@ _REMEMBERED: Final = 256  # own notes whose time is kept
 class Meeting:
     """Call :meth:`open`, get the keys, then run :meth:`attend` as a task. Always call :meth:`close` at the end."""
 
-    def __init__(self, around: Surroundings, job: Claimed[pb.Job], documents: JobDocuments, stop: Stop) -> None:
+    def __init__(self, around: Surroundings, job: UnverifiedValue[pb.Job], documents: JobDocuments, stop: Stop) -> None:
         self._with = around
         self._job_id = documents.job_id
         self.seat = hint(job).seat
@@ -60,8 +60,8 @@ class Meeting:
         """Which ranks have stored their parts, as the coordinator says."""
         self._closing: list[Callable[[], None]] = []
         self._cards: list[Card] = []
-        self._own = Note(0, (0,) * self.nodes, 0)
-        self._others: dict[int, Note] = {}
+        self._own = RankNote(0, (0,) * self.nodes, 0)
+        self._others: dict[int, RankNote] = {}
         self._read: dict[int, bytes] = {}
         self._sent_at: dict[int, float] = {}
         self._leased_until = dict.fromkeys(set(range(self.nodes)) - {self.rank}, 0.0)
@@ -127,7 +127,7 @@ class Meeting:
     # -- for the rank's work ------------------------------------------------------------------------------------------
 
     @property
-    def notes(self) -> list[Note]:
+    def notes(self) -> list[RankNote]:
         """The newest note of every rank."""
         return [self._own, *self._others.values()]
 
@@ -150,7 +150,7 @@ class Meeting:
         self._own, self._unsent = replace(self._own, **changes), True
         self._hurry.set()
 
-    async def all(self, reached: Callable[[Note], bool]) -> bool:
+    async def all(self, reached: Callable[[RankNote], bool]) -> bool:
         """Wait until the notes of all ranks have ``reached`` something. False if a rank fails first."""
         await self.until(lambda: self.failed or all(map(reached, self.notes)))
         return not self.failed
@@ -203,7 +203,7 @@ class Meeting:
             # show each rank other cards.
             if len(notes) == self.nodes - 1:
                 self.attempt, self._others = attempt, notes
-                peers = [Peer(rank, card.public_key, card.endpoint) for rank, card in enumerate(self._cards)]
+                peers = [NetworkPeer(rank, card.public_key, card.endpoint) for rank, card in enumerate(self._cards)]
                 await asyncio.to_thread(self.network.join, peers, attempt.preshared_key)
                 self._agreed.set()
                 return
@@ -293,7 +293,7 @@ def _no_agreement(why: str) -> RefusedError:
     )
 
 
-def _open(attempt: Attempt, rank: int, sealed: Sequence[bytes]) -> Note | None:
+def _open(attempt: Attempt, rank: int, sealed: Sequence[bytes]) -> RankNote | None:
     for each in sealed[:MOST_KEYS]:
         with suppress(KeyquorumError):
             return attempt.open(rank, each)

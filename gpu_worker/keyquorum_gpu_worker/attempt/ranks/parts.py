@@ -17,19 +17,19 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from keyquorum_core.datasets.review import HeldEnd, framed, read_frame
-from keyquorum_core.encoding.streams import Source
+from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.bundle import BLOCK_BYTES, BundleLimits, read_bundle
 from keyquorum_core.job.bundle_names import split_name
 from keyquorum_core.job.ranks import kind_of
-from keyquorum_gpu_worker.attempt.outputs import Outputs
+from keyquorum_gpu_worker.attempt.outputs import JobOutputs
 from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.transfer import download_through
 from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, failure
-from keyquorum_gpu_worker.job_end import Ending
+from keyquorum_gpu_worker.job_end import JobOutcome
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.transfer import Waits
 from keyquorum_runtime.rpc.claimed import to_verify
@@ -44,17 +44,17 @@ def sealing_of(meeting: Meeting, kind: str, rank: int) -> tuple[bytes, bytes]:
     return meeting.attempt.parts_key, binding(meeting.attempt.job_id, kind_of(kind, rank))
 
 
-def end_of(end: Ending, result_size: int = 0) -> HeldEnd:
+def end_of(end: JobOutcome, result_size: int = 0) -> HeldEnd:
     reason = printable(end.reason).replace("\n", " ").replace("\t", " ")[:1024]
     return HeldEnd(end.outcome, end.exit_code, reason, result_size)
 
 
-def front_of(end: Ending, result_size: int) -> bytes:
+def front_of(end: JobOutcome, result_size: int) -> bytes:
     """What precedes the log of another rank than the first: how it ended, and whether it has stored an output."""
     return framed(end_of(end, result_size).payload())
 
 
-class Parts:
+class RankParts:
     """The parts of the ranks from 1 on. Its methods raise :class:`KeyquorumError`."""
 
     def __init__(self, around: Surroundings, documents: JobDocuments, meeting: Meeting, waits: Waits) -> None:
@@ -71,7 +71,7 @@ class Parts:
         self.room = self._limit
         """What is left of ``output_mib``."""
 
-    async def fetch_ends(self) -> None:
+    async def fetch_expiries(self) -> None:
         """Wait for all ranks, and get their ends and logs."""
         meeting = self._meeting
         await meeting.until(lambda: all(meeting.done[1:]))
@@ -88,7 +88,7 @@ class Parts:
         stored = to_verify(await link.unary(link.artifacts.Stat, pb.StatArtifactRequest(job_id=job_id, kind=name)))
         key, bound = sealing_of(self._meeting, kind, rank)
 
-        def decrypt(source: Source) -> _Read:
+        def decrypt(source: ByteSource) -> _Read:
             # The coordinator could offer the part of another rank or attempt, or one that the job's owner has made.
             with DecryptingReader(key, source, bound) as reader:
                 return read(reader)
@@ -122,7 +122,7 @@ class Parts:
         except OSError as error:
             raise failure(f"the output of rank {rank} could not be unpacked", error) from None
 
-    def joined(self, own: Outputs, limits: Mapping[str, int] | None) -> Outputs:
+    def joined(self, own: JobOutputs, limits: Mapping[str, int] | None) -> JobOutputs:
         """The first rank's output, with that of each other rank in a folder ``rank-N``."""
         files = {_below(0, name) if _RESERVED.match(name) else name: each for name, each in own.files.items()}
         others = list(self._files.items())[: MAX_ENTRIES - len(files)]
@@ -134,7 +134,7 @@ class Parts:
             if left_out or any(size > limits.get(name, 0) for name, size in sizes.items()):
                 raise RefusedError(Reason.TOO_LARGE, "the outputs of all ranks are larger than a grant allows")
         summary = f"outputs: {left_out} of other ranks left out: output_mib holds for all ranks together"
-        return Outputs(
+        return JobOutputs(
             files, "; ".join(filter(None, (own.summary, summary * bool(left_out)))), own.too_large or left_out > 0
         )
 

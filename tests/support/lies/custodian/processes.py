@@ -20,13 +20,13 @@ import grpc
 
 import keyquorum_coordinator.cli
 import keyquorum_custodian.cli
-from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_local.cluster import Cluster
-from keyquorum_runtime.rpc.guard import Guard
+from keyquorum_runtime.rpc.guard import RpcGuard
 from tests.support.lies.custodian.forgeries import Forger, false_values
 
 LIAR = "ch-1"
@@ -238,14 +238,14 @@ def run_liar(folder: str) -> None:
     liar = _LyingCustodian(Script(Path(folder)))
     _around(Windows, "__init__", liar.learn_identity)
     _around(seeds, "seal", liar.seal)
-    _around(Guard, "_guarded", liar.handler)
+    _around(RpcGuard, "_guarded", liar.handler)
     keyquorum_custodian.cli.main()
 
 
 def run_coordinator(folder: str) -> None:
     network = _NearestLiar(Script(Path(folder)))
-    _around(Link, "start", network.start)
-    _around(Link, "_answer", network.answer)
+    _around(CustodianLink, "start", network.start)
+    _around(CustodianLink, "_answer", network.answer)
     _around(Fanout, "ranked", network.ranked)
-    Link.channel = property(partial(network.channel, Link.channel.fget))
+    CustodianLink.channel = property(partial(network.channel, CustodianLink.channel.fget))
     keyquorum_coordinator.cli.app(sys.argv[1:])

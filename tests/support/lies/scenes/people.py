@@ -9,7 +9,7 @@ from pathlib import Path
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Transfer, acceptance_topic, transfer_topic
+from keyquorum_core.changes.transfers import OwnerTransfer, acceptance_topic, transfer_topic
 from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.cluster import KEY
 from tests.support.lies.scenes.common import (
@@ -78,12 +78,12 @@ APPROVALS = [
 # -- transfers ---------------------------------------------------------------------------------------------------------
 
 
-def _transfer(me: Person) -> Transfer | None:
+def _transfer(me: Person) -> OwnerTransfer | None:
     envelope = me.stage.newest(transfer_topic(me.identity.fingerprint))
-    return Transfer.read(peek_bulletin(envelope)) if envelope else None
+    return OwnerTransfer.read(peek_bulletin(envelope)) if envelope else None
 
 
-def _heir(me: Person) -> str:
+def _new_owner(me: Person) -> str:
     found = _transfer(me)
     return found.heir if found else ""
 
@@ -114,7 +114,7 @@ def _heirs_of(transfers: Iterable[Mapping[str, object]]) -> object:
 
 def _order(me: Person) -> tuple[str, str, str]:
     change = peek_bulletin(me.client.order_transfer(me.owner, me.other))
-    found = Transfer.read(change)
+    found = OwnerTransfer.read(change)
     return change.replaces, found.identity.fingerprint, found.heir_fingerprint
 
 
@@ -133,12 +133,12 @@ TRANSFERS = [
     Resolving(prepare=_keep, change=_given_and_kept, truth=_true_order, ways={"order_transfer": _order}, own=False),
     Changing(
         prepare=_keep,
-        done=lambda me: _heir(me) == me.other,
+        done=lambda me: _new_owner(me) == me.other,
         ways={"transfer": _give, "identity transfer": command("identity transfer --to {heir} --yes")},
     ),
     Changing(
         prepare=_ordered_transfer,
-        done=lambda me: _heir(me) == me.other,
+        done=lambda me: _new_owner(me) == me.other,
         ways={
             "transfer_send": lambda me: me.client.transfer_send(me.facts.order.read_bytes()),
             "identity send": command("identity send {order}"),
@@ -147,7 +147,7 @@ TRANSFERS = [
     ),
     Changing(
         prepare=_give,
-        done=lambda me: not _heir(me),
+        done=lambda me: not _new_owner(me),
         ways={"transfer_cancel": _keep, "identity cancel": command("identity cancel")},
     ),
     Changing(
@@ -161,7 +161,7 @@ TRANSFERS = [
     Resolving(
         prepare=_keep,
         change=_give,
-        truth=_heir,
+        truth=_new_owner,
         ways={
             "owner": lambda me: _heirs_of(each.as_dict() for each in me.client.owner().transfers),
             "identity show": command("identity show", lambda said, out: _heirs_of(said["transfers"])),

@@ -105,7 +105,7 @@ def _stays() -> NoReturn:
     raise RefusedError(Reason.PASSPHRASE, "a key agent gives out no private key", next_step="Give the passphrase.")
 
 
-class _KeptIdentity(Identity):
+class _AgentIdentity(Identity):
     __slots__ = ("line",)
 
     def __init__(self, line: _Line, public: bytes) -> None:
@@ -125,7 +125,7 @@ class _KeptIdentity(Identity):
         return self.line.require(b"resume-key", state)[0]
 
 
-class _KeptRecipient(RecipientKey):
+class _AgentRecipient(RecipientKey):
     line: _Line
 
     def __init__(self, line: _Line, public: bytes) -> None:
@@ -146,14 +146,14 @@ class _KeptRecipient(RecipientKey):
         return f"RecipientKey({self.suite}, in a key agent)"
 
 
-class _KeptKeys(LoadedKeys):
-    recipient: _KeptRecipient
+class _AgentKeys(LoadedKeys):
+    recipient: _AgentRecipient
 
     def recipient_for(self, suite: str) -> RecipientKey:
         if suite == self.recipient.suite or suite not in set(Suite):
             return super().recipient_for(suite)
         line = self.recipient.line
-        return _KeptRecipient(line, line.require(b"recipient", suite.encode())[0])
+        return _AgentRecipient(line, line.require(b"recipient", suite.encode())[0])
 
 
 def kept(key_file: bytes) -> LoadedKeys | None:
@@ -164,7 +164,7 @@ def kept(key_file: bytes) -> LoadedKeys | None:
     if (answer := line.ask(b"describe")) is None:
         return None
     name, role, _, _, identity, recipient = answer
-    return _KeptKeys(name.decode(), role.decode(), _KeptIdentity(line, identity), _KeptRecipient(line, recipient))
+    return _AgentKeys(name.decode(), role.decode(), _AgentIdentity(line, identity), _AgentRecipient(line, recipient))
 
 
 def require_linux() -> None:

@@ -39,7 +39,7 @@ class End:
         return min(self._since_boot - time.clock_gettime(time.CLOCK_BOOTTIME), self.at - time.time())
 
 
-class _Keeper:
+class _KeyAgent:
     def __init__(self, secret: mmap.mmap, place: Path, key_file: bytes, end: End) -> None:
         self._secret, self._place, self._key_file, self._end = secret, place, key_file, end
         self._process = os.getpid()
@@ -127,7 +127,7 @@ def _locked_memory(size: int) -> mmap.mmap:
     return memory
 
 
-def _start(starter: socket.socket) -> tuple[_Keeper, mmap.mmap]:
+def _start(starter: socket.socket) -> tuple[_KeyAgent, mmap.mmap]:
     from keyquorum_runtime.system.process import harden  # Windows cannot import it
 
     harden()
@@ -136,7 +136,7 @@ def _start(starter: socket.socket) -> tuple[_Keeper, mmap.mmap]:
     wire.send(starter, b"ok")  # only now may the secret come
     if starter.recv_into(secret, len(secret), socket.MSG_WAITALL) != len(secret):
         raise ConnectionResetError
-    return _Keeper(secret, Path(os.fsdecode(place)), key_file, End(int(seconds))), secret
+    return _KeyAgent(secret, Path(os.fsdecode(place)), key_file, End(int(seconds))), secret
 
 
 def main() -> None:
