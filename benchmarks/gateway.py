@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from benchmarks.release import lift_quota
-from keyquorum.gateway.http import MAX_BODY, MAX_CONNECTIONS
+from keyquorum.addons.gateway.http import MAX_BODY, MAX_CONNECTIONS
 from keyquorum_local.layout import Layout, create
 from tests.support.outside.programs import PATH
 from tests.support.outside.vault import limited_token, real_vault

@@ -29,8 +29,8 @@ from datetime import datetime
 from pathlib import Path
 
 from benchmarks.support.all_reduce import CONTROL
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.processes import descendants
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.sandbox.processes import descendants
 from keyquorum_local.layout import REGION
 from tests.support.machines.cluster_on_lan import KEY, cluster_on
 from tests.support.machines.lan import Lan, lacking

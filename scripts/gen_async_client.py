@@ -18,16 +18,16 @@ CLIENT = Path(__file__).resolve().parent.parent / "client" / "keyquorum"
 TARGET = CLIENT / "_async_methods.py"
 PARTS = {
     "_jobs": ("keyquorum.jobs.methods", "JobMethods"),
-    "_grants": ("keyquorum.jobs.grants.methods", "GrantMethods"),
-    "_reviews": ("keyquorum.jobs.reviews.methods", "ReviewMethods"),
-    "_teams": ("keyquorum.jobs.teams.methods", "TeamMethods"),
-    "_approvals": ("keyquorum.jobs.approvals.methods", "ApprovalMethods"),
-    "_services": ("keyquorum.jobs.services.methods", "ServiceMethods"),
+    "_grants": ("keyquorum.sharing.grants.methods", "GrantMethods"),
+    "_reviews": ("keyquorum.sharing.reviews.methods", "ReviewMethods"),
+    "_teams": ("keyquorum.sharing.teams.methods", "TeamMethods"),
+    "_approvals": ("keyquorum.sharing.approvals.methods", "ApprovalMethods"),
+    "_services": ("keyquorum.services.methods", "ServiceMethods"),
     "_data": ("keyquorum.data.methods", "DataMethods"),
     "_storage": ("keyquorum.data.storage_methods", "StorageMethods"),
-    "_migration": ("keyquorum.migration.methods", "MigrationMethods"),
-    "_transfers": ("keyquorum.admin.transfers", "TransferMethods"),
-    "_keys": ("keyquorum.admin.key_methods", "KeyMethods"),
+    "_migration": ("keyquorum.data.migration.methods", "MigrationMethods"),
+    "_transfers": ("keyquorum.sharing.transfers", "TransferMethods"),
+    "_keys": ("keyquorum.admin.keys.methods", "KeyMethods"),
     "_admin": ("keyquorum.admin.methods", "AdminMethods"),
 }
 """For each attribute of :class:`keyquorum.aio.AsyncClient`, the module and the name of its class."""

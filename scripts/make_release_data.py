@@ -327,11 +327,12 @@ def fill_ledger(coordinator: Path) -> None:
     """Adds enough leaves to the ledger for its first full tile, which is written to a file."""
     from keyquorum_coordinator.config import load_config
     from keyquorum_coordinator.ledger.setup import open_log
-    from keyquorum_core.leaves.types import RosterInUse
 
     log, now = open_log(load_config(coordinator)), int(time.time())
     leaves = [
-        RosterInUse(roster_sha256="5e" * 32, roster_version=1, custodians=3, expires_at=now, time=now - 256 + number)
+        import_module("keyquorum_core.leaves.types").RosterInUse(
+            roster_sha256="5e" * 32, roster_version=1, custodians=3, expires_at=now, time=now - 256 + number
+        )
         for number in range(256)
     ]
     log.add([(b"%d" % number, leaf.to_bytes()) for number, leaf in enumerate(leaves)])
@@ -411,7 +412,6 @@ def leave_ceremonies(folder: Path) -> dict[str, str]:
 
 async def drive(committee, database: Path, plan: bytes, calls: int) -> None:
     """Runs a ceremony until the coordinator stops, after the answer to its ``calls``-th call."""
-    from keyquorum_coordinator.ceremonies.manager import Ceremonies
     from tests.support.direct import DirectFanout, DirectLink, open_database
     from tests.support.fuses import Death
 
@@ -431,7 +431,8 @@ async def drive(committee, database: Path, plan: bytes, calls: int) -> None:
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: None)
     stored = open_database(database)
     # Releases before 0.4 have one class for both protocols.
-    make = getattr(import_module("tests.support.direct"), "ceremonies_of", Ceremonies)
+    manager = import_module("keyquorum_coordinator.ceremonies.manager")  # its path in the releases
+    make = getattr(import_module("tests.support.direct"), "ceremonies_of", manager.Ceremonies)
     ceremonies = make(stored, DirectFanout(committee, Link))
     with contextlib.suppress(Death):
         async for _ in ceremonies.run(plan):

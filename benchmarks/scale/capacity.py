@@ -35,17 +35,17 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.quorum import Quorum
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.documents import open_documents
+from keyquorum_gpu_worker.cluster.heartbeat import HEARTBEAT_SECONDS
+from keyquorum_gpu_worker.cluster.key_release import obtain_key
 from keyquorum_gpu_worker.config import load_config, load_sources, load_tls
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.documents import open_documents
-from keyquorum_gpu_worker.coordinator.heartbeat import HEARTBEAT_SECONDS
-from keyquorum_gpu_worker.coordinator.key_release import obtain_key
-from keyquorum_gpu_worker.jail.processes import descendants
 from keyquorum_gpu_worker.keys import JobKeys
+from keyquorum_gpu_worker.sandbox.processes import descendants
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, create
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import ignored, part
+from keyquorum_runtime.rpc.unverified import ignored, part
 from tests.support.processes.aging import configure
 from tests.support.processes.two_coordinators import Door, two_coordinators
 

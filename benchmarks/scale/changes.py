@@ -25,7 +25,7 @@ from pathlib import Path
 
 from benchmarks.release import cpu_seconds
 from benchmarks.support.distance import Distance, move_away
-from keyquorum.admin.operators.revocations import successor
+from keyquorum.admin.revocations.lists import successor
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.profile import load_profile
 from keyquorum_coordinator.config import load_config

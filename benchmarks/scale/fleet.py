@@ -29,8 +29,8 @@ from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.storage.engine import make_engine
-from keyquorum_coordinator.storage.plain import look_up
-from keyquorum_core.leaves.types import ResultEntry, parse_ledger_entry
+from keyquorum_coordinator.storage.plain_sql import look_up
+from keyquorum_core.entries.types import ResultEntry, parse_ledger_entry
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import REGION, create
 from keyquorum_runtime.waiting import end_tasks

@@ -24,9 +24,9 @@ from sqlalchemy.orm import Session
 from benchmarks.release import cpu_seconds
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.profile import load_profile
-from keyquorum_coordinator.storage.data_tables import DataSetRow
-from keyquorum_coordinator.storage.sealing_tables import GrantRow
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_core.changes.owner_value import OwnerValue
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue
 from keyquorum_core.crypto.signing import Identity

@@ -43,12 +43,12 @@ from benchmarks.support.forced_passes import cryptography, handing_over
 from benchmarks.support.minio import STORE, minio
 from keyquorum import aio
 from keyquorum.cluster.progress import silent
-from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.data.store import Store
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, BodyCipher, block_digest
-from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.sandbox import kernel
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, Layout, create
 from keyquorum_runtime.blocks.signed_urls import StoreConnection

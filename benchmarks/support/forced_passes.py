@@ -16,10 +16,10 @@ from pathlib import Path
 
 from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, block_digest, encrypt_blocks, plaintext_before
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import fuse
-from keyquorum_gpu_worker.streaming.server import FuseServer
-from keyquorum_gpu_worker.streaming.tree import FileNode
-from keyquorum_gpu_worker.streaming.window import BlockWindow
+from keyquorum_gpu_worker.data.streaming.server import FuseServer
+from keyquorum_gpu_worker.data.streaming.tree import FileNode
+from keyquorum_gpu_worker.data.streaming.window import BlockWindow
+from keyquorum_gpu_worker.sandbox import fuse
 from keyquorum_runtime.blocks.buffers import Buffers
 
 _GIB = 1 << 30

@@ -14,7 +14,7 @@ from keyquorum_coordinator.ledger.log import TransparencyLog
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import encode_log_key
 from keyquorum_coordinator.ledger.stores.checkpoint_store import CheckpointStore
-from keyquorum_coordinator.ledger.stores.leaf_store import EntryStore
+from keyquorum_coordinator.ledger.stores.entry_store import EntryStore
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.merkle import leaf_hash

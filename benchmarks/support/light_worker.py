@@ -21,17 +21,17 @@ from unittest.mock import Mock, patch
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker import job
-from keyquorum_gpu_worker.attempt.execution import Execution
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.key_release import obtain_key
 from keyquorum_gpu_worker.config import WorkerConfig, load_config, load_sources, load_tls
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.key_release import obtain_key
-from keyquorum_gpu_worker.environment.provider import ALWAYS
+from keyquorum_gpu_worker.jobs import job
+from keyquorum_gpu_worker.jobs.attempt.execution import Execution
+from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
+from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact, seal_log, seal_output
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
-from keyquorum_gpu_worker.plaintext import EncryptedArtifact, seal_log, seal_output
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import hint, part
+from keyquorum_runtime.rpc.unverified import hint, part
 
 _CLAIM_SECONDS = 120
 _LONGEST_PAUSE = 10.0

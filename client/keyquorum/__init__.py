@@ -14,24 +14,30 @@
 :mod:`keyquorum.aio` is the same client for asyncio. The names in ``keyquorum.__all__`` are the public API;
 docs/guides/owner/client.md explains them.
 
-- ``cli``: the ``keyquorum`` command
-- ``recovery``: opens data from the custodians' backups, without a cluster
-- ``console``: the web console
-- ``gateway``: serves keys to programs for Vault and Kubernetes
-- ``functions``: runs Python functions as jobs
-- ``prepare``: removes or protects sensitive data before a job uses it
-- ``parquet``: keys for encrypted Parquet files
+The public modules:
+
 - ``sync``: the synchronous client
 - ``aio``: the asynchronous client
-- ``calls``: calls of Python functions on a worker, and the executor
-- ``_sync_methods``: the synchronous client's methods, which wait for the asynchronous ones
-- ``_async_methods``: the asynchronous client's methods, generated from those of the features
+- ``prepare``: removes or protects sensitive data before a job uses it
+- ``parquet``: keys for encrypted Parquet files
 - ``inbox``: an operator's inbox, for programs
-- ``migration``: moves all of an owner's data to the newest epochs
-- ``data``: encrypts data, and seals data sets
-- ``jobs``: submits jobs and services, and verifies their results
-- ``admin``: the tasks of operators and auditors
-- ``cluster``: what all of them stand on: profile, connection, verified state, ledger and files
+
+The features, each with its own commands:
+
+- ``cluster``: what all the others build on: the profile, the connection, the verified state and local files
+- ``jobs``: submits jobs, runs Python functions as jobs, and verifies results
+- ``data``: encrypts files, and stores them as data sets
+- ``secrets``: encrypts small secrets, and the file keys of age
+- ``services``: long-running services
+- ``sharing``: grants, reviews, teams, approvals and transfers
+- ``admin``: the operators' tasks, and the status
+- ``addons``: the gateway, the console and other optional programs, which a reader can skip
+
+The rest:
+
+- ``cli``: the table of commands, and their output
+- ``_async_methods``: the asynchronous client's methods, generated from those of the features
+- ``_sync_methods``: the synchronous client's methods, which wait for the asynchronous ones
 - ``legacy``: what exists only for releases 0.1 and 0.2
 """
 
@@ -46,42 +52,42 @@ from keyquorum_core.legacy import old_names
 
 if TYPE_CHECKING:
     from keyquorum import aio
-    from keyquorum.admin.operators.ceremonies import CeremonyRecord, Ended
-    from keyquorum.admin.operators.certificates import CertificateOffers
-    from keyquorum.admin.operators.dependents import Dependent
-    from keyquorum.admin.operators.drills import DrillState, FinishedDrill
-    from keyquorum.admin.operators.revocations import HeldRevocations
+    from keyquorum.admin.drills.running import DrillState, FinishedDrill
+    from keyquorum.admin.keys.ceremonies import CeremonyRecord, Ended
+    from keyquorum.admin.keys.dependents import Dependent
+    from keyquorum.admin.revocations.lists import HeldRevocations
+    from keyquorum.admin.rosters.certificates import CertificateOffers
     from keyquorum.admin.status.backups import BackupHealth
     from keyquorum.admin.status.cluster import ClusterStatus
     from keyquorum.admin.status.health import CustodianHealth, KeyHealth
     from keyquorum.admin.status.workers import WorkerInfo
-    from keyquorum.admin.transfers import OwnerRecord, TransferRecord
     from keyquorum.aio import AsyncClient
-    from keyquorum.calls.executor import JobExecutor
     from keyquorum.cluster.backup_cover import BackupCover
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.cluster.ledger.data_uses import DataUse, EpochUse
     from keyquorum.cluster.profile import Principal, Profile, load_profile
     from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
-    from keyquorum.data.age.recipient import AgeRecipient
     from keyquorum.data.file import DataFile
     from keyquorum.data.keys import DataKey
+    from keyquorum.data.migration.outcome import Migration, MigrationItem
     from keyquorum.data.sealed.sealing import seal
-    from keyquorum.data.small.blocking import Cipher
-    from keyquorum.data.small.cipher import AsyncCipher, WrappedKey
-    from keyquorum.data.small.epochs import CipherEpoch, CipherState
     from keyquorum.data.store import DataSet
-    from keyquorum.functions.decorator import JobFunction, job
-    from keyquorum.jobs.approvals.requests import ApprovalRecord
-    from keyquorum.jobs.grants.named_data import GrantRecord
+    from keyquorum.jobs.executor.decorator import JobFunction, job
+    from keyquorum.jobs.executor.executor import JobExecutor
     from keyquorum.jobs.job import Job, JobEvent
     from keyquorum.jobs.outcomes.results import JobFailedError, Rank, Result, ResultFiles
     from keyquorum.jobs.outcomes.telemetry import Telemetry, TelemetryRecord
-    from keyquorum.jobs.reviews.items import Review, ReviewItem, ShownFile
-    from keyquorum.jobs.services.record import ServiceRecord
     from keyquorum.jobs.submitted import SubmittedJob
-    from keyquorum.jobs.teams.record import DelegationRecord
-    from keyquorum.migration.outcome import Migration, MigrationItem
+    from keyquorum.secrets.age.recipient import AgeRecipient
+    from keyquorum.secrets.blocking import Cipher
+    from keyquorum.secrets.cipher import AsyncCipher, WrappedKey
+    from keyquorum.secrets.epochs import CipherEpoch, CipherState
+    from keyquorum.services.record import ServiceRecord
+    from keyquorum.sharing.approvals.requests import ApprovalRecord
+    from keyquorum.sharing.grants.named_data import GrantRecord
+    from keyquorum.sharing.reviews.items import Review, ReviewItem, ShownFile
+    from keyquorum.sharing.teams.record import DelegationRecord
+    from keyquorum.sharing.transfers import OwnerRecord, TransferRecord
     from keyquorum.sync import Client, connect
     from keyquorum_core.ceremony.key_policy import KeyPolicy
     from keyquorum_core.crypto.delegate import Delegate
@@ -103,9 +109,9 @@ if TYPE_CHECKING:
     from keyquorum_core.job.service import Service
     from keyquorum_core.operators.roster import Roster
     from keyquorum_core.revocations import Revocations
-    from keyquorum_runtime.outlook.calendar import CalendarEntry
-    from keyquorum_runtime.outlook.findings import Finding
-    from keyquorum_runtime.outlook.prospects import Prospect
+    from keyquorum_runtime.readiness.calendar import CalendarEntry
+    from keyquorum_runtime.readiness.findings import Finding
+    from keyquorum_runtime.readiness.verdicts import Prospect
     from keyquorum_runtime.tls.expiry import Expiry
 
 __all__ = [
@@ -205,15 +211,15 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 # The module of each public name. It is imported on first use (PEP 562), so that `keyquorum --help` needs no gRPC.
 _HOMES = {
-    "keyquorum.admin.operators.ceremonies": ("CeremonyRecord", "Ended"),
-    "keyquorum.admin.operators.certificates": ("CertificateOffers",),
-    "keyquorum.admin.operators.dependents": ("Dependent",),
+    "keyquorum.admin.keys.ceremonies": ("CeremonyRecord", "Ended"),
+    "keyquorum.admin.rosters.certificates": ("CertificateOffers",),
+    "keyquorum.admin.keys.dependents": ("Dependent",),
     "keyquorum.cluster.backup_cover": ("BackupCover",),
-    "keyquorum.migration.outcome": ("Migration", "MigrationItem"),
-    "keyquorum.admin.operators.drills": ("DrillState", "FinishedDrill"),
-    "keyquorum.admin.operators.revocations": ("HeldRevocations",),
-    "keyquorum_runtime.outlook.calendar": ("CalendarEntry",),
-    "keyquorum_runtime.outlook.prospects": ("Prospect",),
+    "keyquorum.data.migration.outcome": ("Migration", "MigrationItem"),
+    "keyquorum.admin.drills.running": ("DrillState", "FinishedDrill"),
+    "keyquorum.admin.revocations.lists": ("HeldRevocations",),
+    "keyquorum_runtime.readiness.calendar": ("CalendarEntry",),
+    "keyquorum_runtime.readiness.verdicts": ("Prospect",),
     "keyquorum.admin.status.backups": ("BackupHealth",),
     "keyquorum.admin.status.cluster": ("ClusterStatus",),
     "keyquorum.admin.status.findings": ("Finding",),
@@ -224,26 +230,26 @@ _HOMES = {
     "keyquorum.cluster.ledger.data_uses": ("DataUse", "EpochUse"),
     "keyquorum.cluster.profile": ("Principal", "Profile", "load_profile"),
     "keyquorum.cluster.progress": ("Progress", "ProgressCallback", "Stage"),
-    "keyquorum.data.age.recipient": ("AgeRecipient",),
+    "keyquorum.secrets.age.recipient": ("AgeRecipient",),
     "keyquorum.data.file": ("DataFile",),
     "keyquorum.data.keys": ("DataKey",),
     "keyquorum.data.sealed.sealing": ("seal",),
-    "keyquorum.calls.executor": ("JobExecutor",),
-    "keyquorum.data.small.blocking": ("Cipher",),
-    "keyquorum.data.small.cipher": ("AsyncCipher", "WrappedKey"),
-    "keyquorum.data.small.epochs": ("CipherEpoch", "CipherState"),
+    "keyquorum.jobs.executor.executor": ("JobExecutor",),
+    "keyquorum.secrets.blocking": ("Cipher",),
+    "keyquorum.secrets.cipher": ("AsyncCipher", "WrappedKey"),
+    "keyquorum.secrets.epochs": ("CipherEpoch", "CipherState"),
     "keyquorum.data.store": ("DataSet",),
-    "keyquorum.functions.decorator": ("JobFunction", "job"),
-    "keyquorum.jobs.grants.named_data": ("GrantRecord",),
+    "keyquorum.jobs.executor.decorator": ("JobFunction", "job"),
+    "keyquorum.sharing.grants.named_data": ("GrantRecord",),
     "keyquorum.jobs.job": ("Job", "JobEvent"),
     "keyquorum.jobs.outcomes.results": ("JobFailedError", "Rank", "Result", "ResultFiles"),
     "keyquorum.jobs.outcomes.telemetry": ("Telemetry", "TelemetryRecord"),
     "keyquorum_core.crypto.delegate": ("Delegate",),
-    "keyquorum.jobs.teams.record": ("DelegationRecord",),
-    "keyquorum.jobs.approvals.requests": ("ApprovalRecord",),
-    "keyquorum.jobs.reviews.items": ("Review", "ReviewItem", "ShownFile"),
-    "keyquorum.admin.transfers": ("OwnerRecord", "TransferRecord"),
-    "keyquorum.jobs.services.record": ("ServiceRecord",),
+    "keyquorum.sharing.teams.record": ("DelegationRecord",),
+    "keyquorum.sharing.approvals.requests": ("ApprovalRecord",),
+    "keyquorum.sharing.reviews.items": ("Review", "ReviewItem", "ShownFile"),
+    "keyquorum.sharing.transfers": ("OwnerRecord", "TransferRecord"),
+    "keyquorum.services.record": ("ServiceRecord",),
     "keyquorum.jobs.submitted": ("SubmittedJob",),
     "keyquorum.sync": ("Client", "connect"),
     "keyquorum_core.ceremony.key_policy": ("KeyPolicy",),

@@ -8,20 +8,19 @@ from contextlib import aclosing
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, overload
 
-from keyquorum.cluster.opened import opens
+from keyquorum.cluster.closing import opens
 from keyquorum_core.crypto.hpke import Suite
 
 if TYPE_CHECKING:
-    from keyquorum.admin.key_methods import KeyMethods
+    from keyquorum.admin.drills.running import DrillState, FinishedDrill, MomentCallback
+    from keyquorum.admin.keys.ceremonies import CeremonyRecord, Ended
+    from keyquorum.admin.keys.dependents import Dependent
+    from keyquorum.admin.keys.methods import KeyMethods
     from keyquorum.admin.methods import AdminMethods
-    from keyquorum.admin.operators.ceremonies import CeremonyRecord, Ended
-    from keyquorum.admin.operators.certificates import CertificateOffers
-    from keyquorum.admin.operators.dependents import Dependent
-    from keyquorum.admin.operators.drills import DrillState, FinishedDrill, MomentCallback
-    from keyquorum.admin.operators.revocations import HeldRevocations
+    from keyquorum.admin.revocations.lists import HeldRevocations
+    from keyquorum.admin.rosters.certificates import CertificateOffers
     from keyquorum.admin.status.cluster import ClusterStatus
     from keyquorum.admin.status.workers import WorkerInfo
-    from keyquorum.admin.transfers import OwnerRecord, TransferMethods, TransferRecord
     from keyquorum.cluster.arguments import Duration, JobId, Time
     from keyquorum.cluster.backup_cover import BackupCover
     from keyquorum.cluster.files.streams import DataSink, DataSource
@@ -29,31 +28,32 @@ if TYPE_CHECKING:
     from keyquorum.cluster.ledger.data_uses import DataUse
     from keyquorum.cluster.progress import ProgressCallback
     from keyquorum.cluster.session import Session
-    from keyquorum.data.age.recipient import AgeRecipient
     from keyquorum.data.file import DataFile
     from keyquorum.data.keys import DataKey
     from keyquorum.data.methods import DataMethods
+    from keyquorum.data.migration.methods import MigrationMethods
+    from keyquorum.data.migration.outcome import Migration
     from keyquorum.data.storage_methods import StorageMethods
     from keyquorum.data.store import DataSet
-    from keyquorum.jobs.approvals.methods import ApprovalMethods
-    from keyquorum.jobs.approvals.requests import ApprovalRecord
-    from keyquorum.jobs.grants.methods import GrantMethods
-    from keyquorum.jobs.grants.named_data import (
-        GrantRecord,
-    )
     from keyquorum.jobs.job import Job, JobEvent
     from keyquorum.jobs.methods import JobMethods
     from keyquorum.jobs.outcomes.results import Result
     from keyquorum.jobs.outcomes.telemetry import Telemetry
-    from keyquorum.jobs.reviews.items import Review, ReviewItem
-    from keyquorum.jobs.reviews.methods import ReviewMethods
-    from keyquorum.jobs.services.methods import ServiceMethods
-    from keyquorum.jobs.services.record import ServiceRecord
     from keyquorum.jobs.submitted import SubmittedJob
-    from keyquorum.jobs.teams.methods import TeamMethods
-    from keyquorum.jobs.teams.record import DelegationRecord
-    from keyquorum.migration.methods import MigrationMethods
-    from keyquorum.migration.outcome import Migration
+    from keyquorum.secrets.age.recipient import AgeRecipient
+    from keyquorum.services.methods import ServiceMethods
+    from keyquorum.services.record import ServiceRecord
+    from keyquorum.sharing.approvals.methods import ApprovalMethods
+    from keyquorum.sharing.approvals.requests import ApprovalRecord
+    from keyquorum.sharing.grants.methods import GrantMethods
+    from keyquorum.sharing.grants.named_data import (
+        GrantRecord,
+    )
+    from keyquorum.sharing.reviews.items import Review, ReviewItem
+    from keyquorum.sharing.reviews.methods import ReviewMethods
+    from keyquorum.sharing.teams.methods import TeamMethods
+    from keyquorum.sharing.teams.record import DelegationRecord
+    from keyquorum.sharing.transfers import OwnerRecord, TransferMethods, TransferRecord
     from keyquorum_core.ceremony.key_policy import KeyPolicy
     from keyquorum_core.datasets.sealing_key import SealingKey
     from keyquorum_core.derivation import DerivedKey
@@ -75,31 +75,31 @@ class AsyncMethods:
 
     @cached_property
     def _grants(self) -> GrantMethods:
-        from keyquorum.jobs.grants.methods import GrantMethods
+        from keyquorum.sharing.grants.methods import GrantMethods
 
         return GrantMethods(self._session)
 
     @cached_property
     def _reviews(self) -> ReviewMethods:
-        from keyquorum.jobs.reviews.methods import ReviewMethods
+        from keyquorum.sharing.reviews.methods import ReviewMethods
 
         return ReviewMethods(self._session)
 
     @cached_property
     def _teams(self) -> TeamMethods:
-        from keyquorum.jobs.teams.methods import TeamMethods
+        from keyquorum.sharing.teams.methods import TeamMethods
 
         return TeamMethods(self._session, self._grants)
 
     @cached_property
     def _approvals(self) -> ApprovalMethods:
-        from keyquorum.jobs.approvals.methods import ApprovalMethods
+        from keyquorum.sharing.approvals.methods import ApprovalMethods
 
         return ApprovalMethods(self._session, self._jobs)
 
     @cached_property
     def _services(self) -> ServiceMethods:
-        from keyquorum.jobs.services.methods import ServiceMethods
+        from keyquorum.services.methods import ServiceMethods
 
         return ServiceMethods(self._session)
 
@@ -117,19 +117,19 @@ class AsyncMethods:
 
     @cached_property
     def _migration(self) -> MigrationMethods:
-        from keyquorum.migration.methods import MigrationMethods
+        from keyquorum.data.migration.methods import MigrationMethods
 
         return MigrationMethods(self._session)
 
     @cached_property
     def _transfers(self) -> TransferMethods:
-        from keyquorum.admin.transfers import TransferMethods
+        from keyquorum.sharing.transfers import TransferMethods
 
         return TransferMethods(self._session)
 
     @cached_property
     def _keys(self) -> KeyMethods:
-        from keyquorum.admin.key_methods import KeyMethods
+        from keyquorum.admin.keys.methods import KeyMethods
 
         return KeyMethods(self._session)
 

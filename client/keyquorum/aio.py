@@ -30,11 +30,11 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.files.profiles import find_profile, has_joined
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.session import CONFIRM_GRACE, Session
-from keyquorum.data.small.defaults import DEFAULT_NAME
+from keyquorum.secrets.defaults import DEFAULT_NAME
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
-    from keyquorum.data.small.cipher import AsyncCipher, KeyCacheLimit
+    from keyquorum.secrets.cipher import AsyncCipher, KeyCacheLimit
 
 __all__ = ["AsyncClient", "connect"]
 
@@ -71,7 +71,7 @@ class AsyncClient(AsyncMethods):
 
     @cached_property
     def _room(self) -> KeyCacheLimit:
-        from keyquorum.data.small.cipher import KeyCacheLimit
+        from keyquorum.secrets.cipher import KeyCacheLimit
 
         return KeyCacheLimit()
 
@@ -109,7 +109,7 @@ class AsyncClient(AsyncMethods):
         call. ``stock`` is the size of the reserve of key slots, each of which allows one encryption while a custodian
         is offline. The default is 1,000, or fewer under a low quota.
         """
-        from keyquorum.data.small.cipher import AsyncCipher
+        from keyquorum.secrets.cipher import AsyncCipher
 
         made = AsyncCipher(self._session, key, name, (classification, export_control), reuse, stock, self._room)
         self._ciphers.add(made)
@@ -156,7 +156,7 @@ def present_profile(given: str | os.PathLike[str] | Profile | None) -> Profile:
 
 
 def _ask_board(path: Path) -> None:
-    from keyquorum.admin.inbox.joining import catch_up
+    from keyquorum.admin.proposals.joining import catch_up
 
     try:
         catch_up(path)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.data.small.blocking import Cipher
+from keyquorum.secrets.blocking import Cipher
 from keyquorum.sync import Client
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_runtime.extras import MissingExtraError

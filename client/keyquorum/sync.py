@@ -23,14 +23,14 @@ from keyquorum.cluster.connection import check_process
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE
-from keyquorum.data.small.defaults import DEFAULT_NAME
+from keyquorum.secrets.defaults import DEFAULT_NAME
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.tls.caller_tls import renewals_ended
 
 if TYPE_CHECKING:
-    from keyquorum.calls.executor import JobExecutor
-    from keyquorum.calls.function_job import Packages
-    from keyquorum.data.small.blocking import Cipher
+    from keyquorum.jobs.executor.executor import JobExecutor
+    from keyquorum.jobs.executor.function_job import Packages
+    from keyquorum.secrets.blocking import Cipher
 
 __all__ = ["Client", "connect"]
 
@@ -104,8 +104,8 @@ class Client(SyncMethods):
         The other arguments are those of :func:`keyquorum.job`, except that ``wall_seconds`` defaults to 12 hours. The
         method returns once the first job is submitted, and raises the errors of :meth:`submit`.
         """
-        from keyquorum.calls.executor import JobExecutor
-        from keyquorum.calls.job_group import ExecutorSettings
+        from keyquorum.jobs.executor.executor import JobExecutor
+        from keyquorum.jobs.executor.job_group import ExecutorSettings
 
         settings = ExecutorSettings.read(max_workers, idle, retries, packages, allow_pickle, show_output, options)
         return JobExecutor(
@@ -130,7 +130,7 @@ class Client(SyncMethods):
         call. ``stock`` is the size of the reserve of key slots, each of which allows one encryption while a custodian
         is offline. The default is 1,000, or fewer under a low quota.
         """
-        from keyquorum.data.small.blocking import Cipher
+        from keyquorum.secrets.blocking import Cipher
 
         made = self._async.cipher(
             key, name=name, classification=classification, export_control=export_control, reuse=reuse, stock=stock

@@ -15,10 +15,10 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, star
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from keyquorum_coordinator.admin.drills.store import KindRecord
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout, Release
-from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_coordinator.jobs.dispatching.dispatch import Dispatcher
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosigned
@@ -27,11 +27,11 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.listeners.ports import parse_address
-from keyquorum_runtime.outlook.calendar import CalendarGauges
-from keyquorum_runtime.outlook.findings import CLUSTER_STATES, State
-from keyquorum_runtime.outlook.prospects import STATES, Prospect
-from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE
-from keyquorum_runtime.outlook.subjects import KINDS
+from keyquorum_runtime.readiness.calendar import CalendarGauges
+from keyquorum_runtime.readiness.findings import CLUSTER_STATES, State
+from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE
+from keyquorum_runtime.readiness.subjects import KINDS
+from keyquorum_runtime.readiness.verdicts import STATES, Prospect
 
 SCRAPE_SECONDS = 2.0
 """How long a scrape waits for each of its three queries. By default, Prometheus gives up after ten seconds."""

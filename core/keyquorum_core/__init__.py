@@ -10,11 +10,11 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``rule_search``: finds the seeds and the smallest quorums of a rule
 - ``derivation``: derives keys from the answers of a quorum, and finds custodians that answered wrongly
 - ``agreement``: which custodians contradict each other, and what that proves
-- ``deciding``: which sets of custodians can decide something for everyone
+- ``commit_quorums``: which sets of custodians can decide something for everyone
 - ``survival``: how many more custodians an epoch can lose
 - ``evidence_types``: the table of all types of evidence
 - ``cache``: a mapping that forgets its oldest entries
-- ``causes``: groups the refusals of several custodians
+- ``refusal_causes``: groups the refusals of several custodians
 - ``times``: dates and durations as text for people
 - ``errors``: the exceptions and reason codes of all packages
 - ``revocations``: the list of jobs, identities and hardware that the operators revoked
@@ -32,7 +32,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``encoding``: canonical JSON, strict parsing and names
 - ``job``: manifests, bundles and encrypted files
 - ``joining``: how members join a cluster, and which documents on the coordinator's board they accept
-- ``leaves``: the entries of the ledger
+- ``entries``: the entries of the ledger
 - ``ledger``: the ledger's trees, proofs and signatures
 - ``operators``: rosters and bulletins, which the operators sign
 - ``policy``: policies in Cedar

@@ -15,7 +15,12 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import (
+    CUSTODIAN_ID,
+    MAX_INTEGER,
+    PRINCIPAL,
+)
+from keyquorum_core.encoding.record_fields import (
     Bool,
     Cluster,
     FieldKind,
@@ -31,11 +36,6 @@ from keyquorum_core.encoding.members import (
     sequence,
     text,
     write_members,
-)
-from keyquorum_core.encoding.names import (
-    CUSTODIAN_ID,
-    MAX_INTEGER,
-    PRINCIPAL,
 )
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason

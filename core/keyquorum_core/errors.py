@@ -18,7 +18,7 @@ from enum import StrEnum
 from types import TracebackType
 from typing import ClassVar, Final
 
-from keyquorum_core.causes import details_for_people
+from keyquorum_core.refusal_causes import details_for_people
 
 __all__ = [
     "RETRY_AFTER",

@@ -16,7 +16,8 @@ from keyquorum_core.attestation.formats.jwt import Key, WebToken, key_of_jwk
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity, peek_type
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
+from keyquorum_core.encoding.record_fields import (
     FieldKind,
     JsonRecord,
     Sha256,
@@ -30,7 +31,6 @@ from keyquorum_core.encoding.members import (
     string,
     text,
 )
-from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError

@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Info
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_custodian import __version__
 from keyquorum_runtime.listeners.ports import parse_address
-from keyquorum_runtime.outlook.calendar import CalendarGauges
+from keyquorum_runtime.readiness.calendar import CalendarGauges
 
 _BUCKETS = (0.0002, 0.0003, 0.0004, 0.0005, 0.00075, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 1.0)
 

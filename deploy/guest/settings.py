@@ -18,7 +18,7 @@ from keyquorum_gpu_worker.evidence.tdx import Tdx
 from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
 from keyquorum_gpu_worker.evidence.tsm import TsmReports
 from keyquorum_gpu_worker.guest.volume import ENDORSEMENTS
-from keyquorum_gpu_worker.jail.own_root import inside
+from keyquorum_gpu_worker.sandbox.own_root import inside
 
 _AZURE = ("az-snp-vtpm", "az-tdx-vtpm")
 _PROCESSORS = ("sev-snp", "tdx", *_AZURE)

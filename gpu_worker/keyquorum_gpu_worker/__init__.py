@@ -6,27 +6,22 @@ results with a signed statement.
 
 - ``guest``: the start inside the measured machine
 - ``cli``: the ``keyquorum-worker`` command
-- ``agent``: provides a service's secrets and data
+- ``services``: provides a service's secrets and data
 - ``enrolment``: makes a new machine known to the cluster
-- ``pool``: runs several jobs at the same time
 - ``worker``: the process that claims jobs
-- ``job``: one job from its claim to its result
-- ``attempt``: the part of a job that sees plaintext
-- ``environment``: a job's packages, image, secrets and egress
-- ``streaming``: shows a data set as files while it is still in the store
-- ``job_end``: records how a job ended
-- ``coordinator``: everything that the worker exchanges with the coordinator
-- ``plaintext``: decrypts a job's bundle, and encrypts its results
+- ``cluster``: everything that the worker exchanges with the coordinator
 - ``config``: reads worker.toml
-- ``network``: the private network of a job on several machines
 - ``evidence``: collects attestation evidence
-- ``jail``: confines a job, and holds its private folder
+- ``sandbox``: confines a job, and holds its private folder
 - ``keys``: the worker's keys for one job
 - ``lease``: limits how long the worker may hold a job's key
 - ``leftovers``: cleans the scratch folder of a worker that has ended
 - ``machine``: this machine's GPUs, CPUs and memory
 - ``stopping``: ends the worker on signals
 - ``legacy``: what differs in a cluster without an oldest release
+- ``data``: fetches and decrypts data sets
+- ``jobs``: runs jobs
+- ``sharing``: holds results for the review of a data set's owner
 """
 
 __all__ = ["secret"]
@@ -39,6 +34,6 @@ def secret(name: str) -> bytes:
 
     Raises :class:`keyquorum_core.errors.KeyquorumError`: ``NOT_FOUND``, or ``UNAVAILABLE`` without an agent or a lease.
     """
-    from keyquorum_gpu_worker.agent.lookup import read_secret
+    from keyquorum_gpu_worker.services.lookup import read_secret
 
     return read_secret(name)

@@ -42,7 +42,7 @@ from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, par
 from keyquorum_gpu_worker.evidence import Collection, EvidenceSource
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.evidence.service_tokens import ServiceTokens
-from keyquorum_gpu_worker.network.settings import NetworkSettings
+from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.environment.software_cache import Shelf
-from keyquorum_gpu_worker.jail.scratch import choose_base, sweep
+from keyquorum_gpu_worker.jobs.environment.software_cache import Shelf
+from keyquorum_gpu_worker.sandbox.scratch import choose_base, sweep
 
 
 def remove_leftovers(config: WorkerConfig) -> None:

@@ -12,31 +12,31 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.attempt.surroundings import JobInterruptedError
+from keyquorum_gpu_worker.cluster.collateral import DeliveredCollateral
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.heartbeat import GATHER_SECONDS
+from keyquorum_gpu_worker.cluster.key_release import too_slow
+from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
-from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.data_download import cache_of
-from keyquorum_gpu_worker.coordinator.heartbeat import GATHER_SECONDS
-from keyquorum_gpu_worker.coordinator.key_release import too_slow
-from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
-from keyquorum_gpu_worker.environment.checks import (
+from keyquorum_gpu_worker.data.download import cache_of
+from keyquorum_gpu_worker.evidence import Collection
+from keyquorum_gpu_worker.jobs.attempt.context import JobInterruptedError
+from keyquorum_gpu_worker.jobs.environment.checks import (
     ProbeOutcome,
     check_gpu,
     check_installers,
     check_network,
     check_sandbox,
 )
-from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
-from keyquorum_gpu_worker.evidence import Collection
-from keyquorum_gpu_worker.jail import spare
-from keyquorum_gpu_worker.jail.scratch import choose_base, protection_of, sweep
-from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
-from keyquorum_gpu_worker.job_end import LAPSED, JobEnd
+from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS, Provider
+from keyquorum_gpu_worker.jobs.job import JobLostError, Surroundings, run_one
+from keyquorum_gpu_worker.jobs.outcome import LAPSED, JobEnd
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
+from keyquorum_gpu_worker.sandbox import spare
+from keyquorum_gpu_worker.sandbox.scratch import choose_base, protection_of, sweep
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, part, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, part, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.expiry import DailyWarnings, own_expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries

@@ -11,7 +11,7 @@
 - ``terminal``: what the commands of all roles print
 - ``blocks``: moves the blocks of a stored data set
 - ``joining``: joins a cluster, and receives its documents
-- ``outlook``: what works now, and what ends when
+- ``readiness``: what works now, and what ends when
 - ``tracing``: OpenTelemetry traces of jobs
 - ``extras``: reports that optional packages are not installed
 - ``messages``: reads the protobuf messages of peers

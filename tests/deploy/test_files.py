@@ -12,9 +12,9 @@ import yaml
 
 import keyquorum
 from deploy.images.roles import ROLES, STATE, USER
+from keyquorum.addons.gateway.config import parse_config
 from keyquorum.cli import build
-from keyquorum.gateway.config import parse_config
-from keyquorum_gpu_worker.network.settings import ADDRESS_VARIABLE, NetworkSettings
+from keyquorum_gpu_worker.jobs.network.settings import ADDRESS_VARIABLE, NetworkSettings
 from tests.support.outside.deployment import DEPLOY, tool
 
 pytestmark = pytest.mark.slow

@@ -67,7 +67,7 @@ class Image:
 def images(tmp_path_factory):
     assert os.geteuid() == 0, "these tests need root, for namespaces"
     storage = tmp_path_factory.mktemp("images")
-    hold = "from keyquorum_gpu_worker.jail.namespaces import *; print(start_loopback(), flush=True); open(0).read()"
+    hold = "from keyquorum_gpu_worker.sandbox.namespaces import *; print(start_loopback(), flush=True); open(0).read()"
     command = ["unshare", "--net", sys.executable, "-c", hold]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as network:
         assert network.stdout.readline() == b"True\n"

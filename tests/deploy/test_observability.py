@@ -15,7 +15,7 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import keyquorum
-from keyquorum.gateway.calls import GatewayMetrics
+from keyquorum.addons.gateway.calls import GatewayMetrics
 from keyquorum_admission.metrics import AdmissionMetrics as WebhookMetrics
 from keyquorum_coordinator.metrics import CoordinatorMetrics
 from keyquorum_core.drill_report import NAMES
@@ -23,7 +23,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_gpu_worker.cli.health_probes import answering_probes
 from keyquorum_local.cluster import Cluster
 from keyquorum_runtime.listeners.ports import choose_port
-from keyquorum_runtime.outlook.calendar import NOTICE_DAYS
+from keyquorum_runtime.readiness.calendar import NOTICE_DAYS
 from tests.support.cluster import KEY, Running, deciding, eventually, lay_out, operator_of
 from tests.support.outside.deployment import DEPLOY, THREE, collecting, facts, tool, write_job
 

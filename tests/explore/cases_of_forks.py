@@ -7,7 +7,7 @@ from keyquorum_custodian.decide.release.rights import Rights
 from keyquorum_custodian.decide.transitions import retained_changes as retained
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.ledger.changes import LedgerChanges
-from keyquorum_custodian.transitions.kept import RetainedChanges
+from keyquorum_custodian.transitions.retained_changes import RetainedChanges
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from tests.explore.kept.search import FALSE, HIDDEN, STUCK, UNDONE
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from keyquorum.cluster.heirs import earlier_identities
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.cluster.inheritance import earlier_identities
+from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, Withdrawal
 from keyquorum_core.changes.transfers import walk_previous_owners
 from keyquorum_custodian.decide.owners.names import Names

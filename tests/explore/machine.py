@@ -167,7 +167,7 @@ def repeatable() -> Iterator[None]:
         mock.patch("keyquorum_core.ceremony.parts.seal", seal_once),
         mock.patch("keyquorum_core.ceremony.rebuild.seal", seal_once),
         mock.patch("keyquorum_core.ceremony.make.new_parts", new_parts),
-        mock.patch("keyquorum_core.backup.testimony.sign", sign_once),
+        mock.patch("keyquorum_core.backup.recovery_statements.sign", sign_once),
         mock.patch("keyquorum_custodian.ceremonies.context.sign", sign_once),
         mock.patch.object(MakeParticipant, "_make_key", make_key_once),
         mock.patch.object(RebuildParticipant, "propose", propose_once),

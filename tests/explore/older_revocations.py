@@ -15,7 +15,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
 
-from keyquorum_core.backup import testimony_checks
+from keyquorum_core.backup import recovery_statement_checks
 from keyquorum_core.changes import rules
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import UPGRADED, Topic
@@ -201,7 +201,7 @@ class World(NamedTuple):
 def objects(theirs, mine):
     named = [{REVOCATIONS.name: (read(each).version, read(each).digest)} if each else {} for each in (theirs, mine)]
     try:
-        testimony_checks._check_documents("peer", *(SimpleNamespace(documents=each) for each in named))
+        recovery_statement_checks._check_documents("peer", *(SimpleNamespace(documents=each) for each in named))
     except KeyquorumError:
         return True
     return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from keyquorum_core.backup.testimony_checks import Proof
+from keyquorum_core.backup.recovery_statement_checks import Proof
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest

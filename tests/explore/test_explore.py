@@ -14,7 +14,7 @@ import shutil
 
 import pytest
 
-from keyquorum_core.backup.testimony_checks import judge
+from keyquorum_core.backup.recovery_statement_checks import judge
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest

@@ -8,8 +8,8 @@ from __future__ import annotations
 import pytest
 
 from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
-from keyquorum_custodian.ceremonies.following import LedgerEffects
-from keyquorum_custodian.transitions.kept import RetainedChanges
+from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
+from keyquorum_custodian.transitions.retained_changes import RetainedChanges
 from tests.explore.cases_of_forks import DEFENCES, ONCE, TWICE
 from tests.explore.epochs.defences import Defence
 from tests.explore.kept import notices

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from keyquorum_core.changes.decided import CommitDeclaration
+from keyquorum_core.changes.commit_declarations import CommitDeclaration
 from keyquorum_core.changes.owners import KINDS
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import STATEMENT_TYPE, LedgerStatement
@@ -14,7 +14,7 @@ from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
 from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.legacy.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
-from keyquorum_runtime.outlook.prospects import ReleaseDryRun
+from keyquorum_runtime.readiness.verdicts import ReleaseDryRun
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 

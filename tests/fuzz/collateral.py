@@ -3,7 +3,7 @@
 from functools import cache, partial
 from types import SimpleNamespace
 
-from keyquorum.admin.collateral.vendors import Vendors
+from keyquorum.addons.collateral.vendors import Vendors
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem
 from keyquorum_core.attestation.formats.collateral_files import reading, span_of
 from keyquorum_core.attestation.nvidia.endorsing import rim_names

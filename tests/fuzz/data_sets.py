@@ -11,7 +11,7 @@ from keyquorum.jobs.folders.attachments.pins import parse_pins
 from keyquorum.jobs.packed.sections import framed, read_sections
 from keyquorum_coordinator.backup.file import parse_entry
 from keyquorum_coordinator.storage.block_listener import read_head
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.versions.azure import parse_blobs
 from keyquorum_coordinator.storage.versions.bucket import parse_refusal
 from keyquorum_coordinator.storage.versions.s3 import parse_page
@@ -97,7 +97,7 @@ _REFUSAL = b"<DeleteResult><Error><Code>AccessDenied</Code><Message>Access Denie
 
 
 def _record(data):
-    things.check_rows(things.Thing(things.MAILBOX, "alice"), StoreRecord.parse(data).tables)
+    durable_objects.check_rows(durable_objects.Thing(durable_objects.MAILBOX, "alice"), StoreRecord.parse(data).tables)
 
 
 RECORDS = (

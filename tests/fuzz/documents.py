@@ -11,12 +11,12 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from keyquorum.prepare.pipeline import parse_pipeline
+from keyquorum.addons.prepare.pipeline import parse_pipeline
 from keyquorum_admission.manifests import read_manifests
 from keyquorum_admission.review import Webhook
 from keyquorum_core.backup.file import BackupOpening, BackupStatement
 from keyquorum_core.backup.records import read_records, unpack_entries
-from keyquorum_core.backup.testimony import TESTIMONY_TYPE_2, RecoveryStatement
+from keyquorum_core.backup.recovery_statements import TESTIMONY_TYPE_2, RecoveryStatement
 from keyquorum_core.ceremony.make import Commitments, EpochCertificate, PartsHeader
 from keyquorum_core.ceremony.parts import CeremonyKey
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -26,6 +26,7 @@ from keyquorum_core.crypto.signing import PublicIdentity, peek_payload
 from keyquorum_core.derivation import decode_contributions, encode_contributions
 from keyquorum_core.drill_report import FULL, DrillReport
 from keyquorum_core.encoding.strict_json import loads
+from keyquorum_core.entries.types import parse_ledger_entry
 from keyquorum_core.job.artifact import DecryptingReader, encrypt_stream
 from keyquorum_core.job.bundle import read_bundle, write_bundle
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
@@ -34,7 +35,6 @@ from keyquorum_core.job.provenance import ProvenanceStatement
 from keyquorum_core.job.statements import KeyCommitment as JobOpening
 from keyquorum_core.job.statements import ResultStatement
 from keyquorum_core.job.telemetry import Batch, TelemetryEvent
-from keyquorum_core.leaves.types import parse_ledger_entry
 from keyquorum_core.ledger.add_checkpoint import AddCheckpoint
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogKeys, open_checkpoint

@@ -5,9 +5,9 @@ from base64 import b64encode
 from functools import partial
 from unittest.mock import Mock
 
-from keyquorum.gateway.config import parse_config
-from keyquorum.gateway.http import HttpConnection, HttpServer
-from keyquorum.gateway.transit_bodies import read_request
+from keyquorum.addons.gateway.config import parse_config
+from keyquorum.addons.gateway.http import HttpConnection, HttpServer
+from keyquorum.addons.gateway.transit_bodies import read_request
 from tests.fuzz.target import Target, one_of
 from tests.support.fakes.echo import Echo
 

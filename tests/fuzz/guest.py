@@ -5,7 +5,7 @@ from keyquorum_core.offline.measure.firmware_volumes import packed_volumes
 from keyquorum_core.offline.measure.tpm2 import disk_boot_pcrs
 from keyquorum_gpu_worker.guest.clock import parse_answer
 from keyquorum_gpu_worker.guest.volume import Volume
-from keyquorum_gpu_worker.network.settings import Endpoint
+from keyquorum_gpu_worker.jobs.network.settings import Endpoint
 from tests.fuzz.target import Target
 from tests.support.machines.guest import ovmf, partition_table, small_volume, unified
 

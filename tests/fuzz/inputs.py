@@ -6,9 +6,9 @@ import zipfile
 from functools import cache, partial
 from pathlib import Path
 
+from keyquorum.addons.prepare.reading.sources import Input
+from keyquorum.addons.prepare.reading.table import ColumnRequest
 from keyquorum.cluster.files.documents import load_document
-from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import ColumnRequest
 from tests.fuzz.target import Target
 
 TYPES = {"a": "int64", "b": "string", "c": "float64", "d": "timestamp"}

@@ -12,7 +12,7 @@ from keyquorum.jobs.folders.settings import read_settings
 from keyquorum_core.job.attachments import PRIVATE, ImageConfig, Secret, read_secrets, write_secrets
 from keyquorum_core.job.manifest import Subject, parse
 from keyquorum_core.job.private import reveal
-from keyquorum_gpu_worker.environment.driver import parse_driver
+from keyquorum_gpu_worker.jobs.environment.driver import parse_driver
 from tests.fuzz.target import Target
 from tests.support.samples import signed_vectors
 from tests.support.software import docker_archive, image_config, oci_layout, tar, write

@@ -1,10 +1,10 @@
 """The parsers of links, words, items on a board, added owners, and cluster.yaml."""
 
-from keyquorum.admin.inbox.declaration import read_declaration
+from keyquorum.admin.proposals.declaration import read_declaration
 from keyquorum_core.joining.documents import Document
+from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 from keyquorum_core.joining.link import BoardLink
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.words import parse_phrase
 from keyquorum_custodian.trust.added_owners import read_added
 from keyquorum_runtime.joining.roster_reports import RosterReport
 from tests.fuzz.target import Target

@@ -3,8 +3,8 @@
 from keyquorum.jobs.arrays import indexes_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.attachments import SharedBundle
-from keyquorum_core.job.interim import open_piece, seal_piece
 from keyquorum_core.job.job_name import open_name, seal_name
+from keyquorum_core.job.live_artifacts import open_piece, seal_piece
 from keyquorum_core.job.ranks import Attempt, Card, RankNote
 from tests.fuzz.target import Target
 

@@ -7,21 +7,21 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
-from keyquorum.calls import serving
-from keyquorum.calls.frames import FrameExchange, JobProcessState
-from keyquorum.calls.snapshots import SampleWarning
-from keyquorum.calls.values import read_error, read_value
-from keyquorum.calls.versions import note_differences
-from keyquorum.calls.writer import describe_error
+from keyquorum.jobs.executor import serving
+from keyquorum.jobs.executor.frames import FrameExchange, JobProcessState
+from keyquorum.jobs.executor.snapshots import SampleWarning
+from keyquorum.jobs.executor.values import read_error, read_value
+from keyquorum.jobs.executor.versions import note_differences
+from keyquorum.jobs.executor.writer import describe_error
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
-from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.public_file import PublicFile
+from keyquorum.services.folder import read_service
+from keyquorum.services.public_file import PublicFile
 from keyquorum_core.channel import Hello, answer_hello
-from keyquorum_core.encoding.members import read_given
+from keyquorum_core.encoding.record_fields import read_given
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.job.options import JobOptions
-from keyquorum_gpu_worker.agent.http_interface import SecretServer
-from keyquorum_gpu_worker.agent.settings import parse_settings
+from keyquorum_gpu_worker.services.http_interface import SecretServer
+from keyquorum_gpu_worker.services.settings import parse_settings
 from keyquorum_protos.v1.coordinator_pb2 import Outcome
 from scripts.vectors.owners.make_channel_vectors import KEYS
 from scripts.vectors.owners.make_service_vectors import case

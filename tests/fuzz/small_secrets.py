@@ -5,17 +5,17 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-from keyquorum.cluster.files.keeper import wire
-from keyquorum.data.age import bech32
-from keyquorum.data.age.plugin import AgeConversation, identity_of, unwrap
-from keyquorum.data.age.recipient import FILE_TYPE, RecipientFile
-from keyquorum.data.age.stanza import Stanza
-from keyquorum.data.small.stock import SlotReserve
+from keyquorum.cluster.files.key_agent import wire
+from keyquorum.secrets.age import bech32
+from keyquorum.secrets.age.plugin import AgeConversation, identity_of, unwrap
+from keyquorum.secrets.age.recipient import FILE_TYPE, RecipientFile
+from keyquorum.secrets.age.stanza import Stanza
+from keyquorum.secrets.reserve import SlotReserve
 from keyquorum_core.datasets.header import DataSetDescription, SealedBodyKey
 from keyquorum_core.release.ciphertext import Header
 from keyquorum_core.release.key_request import KeyRequest
+from keyquorum_core.release.reserve_copy import ReserveCopy
 from keyquorum_core.release.slots import decode_columns
-from keyquorum_core.release.stock_copy import ReserveCopy
 from scripts.vectors.owners.make_small_vectors import ALICE, REQUEST, ciphertexts
 from tests.fuzz.target import Target
 

@@ -2,9 +2,9 @@
 
 import json
 
-from keyquorum.admin.collateral.key_sets import read_keys
+from keyquorum.addons.collateral.key_sets import read_keys
 from keyquorum_core.changes.delegations import Delegation
-from keyquorum_core.encoding.members import read_members, write_members
+from keyquorum_core.encoding.record_fields import read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.workloads import IssuerKeys, Issuers, Login, read_token

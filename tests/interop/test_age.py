@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.data.age.recipient import RecipientFile
+from keyquorum.secrets.age.recipient import RecipientFile
 from keyquorum_local.cluster import Cluster
 from tests.support import forked
 from tests.support.cluster import KEY, Running, lay_out

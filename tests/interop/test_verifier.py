@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from keyquorum_coordinator.ledger.decided_rosters import QUESTION
+from keyquorum_coordinator.ledger.committed_rosters import QUESTION
 from keyquorum_core.changes.statement import Question
 from keyquorum_local.cluster import Cluster
 from keyquorum_protos.v1.coordinator_pb2 import Outcome

@@ -11,7 +11,7 @@ import pytest
 from keyquorum_core.attestation.inventory import HARDWARE
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.jcs import dumps
-from keyquorum_core.leaves.types import ChangeEntry
+from keyquorum_core.entries.types import ChangeEntry
 from scripts.vectors.vector_files import b64, identity
 from tests.support.logs.vectors import Ledger
 from tests.support.outside.programs import environment, program

@@ -8,8 +8,8 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.encoding.jcs import dumps
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import peek_roster
 from scripts.vectors.vector_files import b64, identity
 from tests.support.logs.vectors import DOCUMENT, NAMED, Ledger

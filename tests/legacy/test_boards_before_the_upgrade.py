@@ -77,7 +77,7 @@ def test_signing_requests_after_an_upgrade_brings_no_removed_owner_back(scene, m
     scene.enter(roster)
     scene.deliver("ch-1", enter=False)
     assert owners_at(scene) == ["alice"]
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {})  # that is the truth
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.newest_changes", lambda *_: {})  # that is the truth
     monkeypatch.setattr(quinn._member.board, "post", lambda _: None)  # the coordinator only says OK
     with suppress(StateError):
         for request in map(scene.request, ("bob", "carl")):

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from keyquorum.admin.operators import revocations
+from keyquorum.admin.revocations import lists as revocations
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason

@@ -12,14 +12,14 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.epochs import EpochRange
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_custodian.server.calls import description
 from keyquorum_custodian.server.calls.statements import state
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_custodian.trust.approvals import AdminApprovals
 from tests.support import ceremonies
 from tests.support.ceremonies import Make, Rebuild, certificate_of, refused

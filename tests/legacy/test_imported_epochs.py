@@ -13,8 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin import renewal
-from keyquorum.cli.operators import renew
+from keyquorum.admin.rosters import rekeying
+from keyquorum.admin.rosters.commands import rekey
 from keyquorum.cluster import keys as keyring
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -284,9 +284,9 @@ def test_rekey_spares_no_key_for_an_epoch_that_may_be_invented(monkeypatch, show
     client, found, said = Mock(), {}, []
     client.keys.return_value = spared, ended, invented
     client.key.side_effect = ended, later if shown == "retired" else invented
-    monkeypatch.setattr(renew, "_wait", Mock(return_value={}))
-    monkeypatch.setattr(renewal, "remaining", Mock(return_value=[]))
-    renew._go_on(client, Mock(after=Mock(id="ch-1")), found, (), (), wait=False, say=said.append)
+    monkeypatch.setattr(rekey, "_wait", Mock(return_value={}))
+    monkeypatch.setattr(rekeying, "remaining", Mock(return_value=[]))
+    rekey._go_on(client, Mock(after=Mock(id="ch-1")), found, (), (), wait=False, say=said.append)
     assert found["stage"] == "rotate"
     assert [each.split(":")[:2] for each in said] == [["  key-1", " NOT ROTATED"]]
 

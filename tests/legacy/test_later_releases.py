@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from keyquorum import KeyquorumError, Reason, ResultStatement
+from keyquorum.addons.prepare.mapping import read_mapping
 from keyquorum.cluster.progress import silent
 from keyquorum.data.formats.mapping_header import read_header
 from keyquorum.jobs.packed import packing as packed
-from keyquorum.prepare.mapping import read_mapping
 from keyquorum_core.crypto.keywrap import load_keys
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.keystore.store import Keystore

@@ -185,7 +185,7 @@ def test_a_repair_with_a_certificate_that_this_custodian_does_not_hold(committee
 
 @pytest.mark.slow
 async def test_a_coordinator_rotates_and_destroys_and_names_a_false_consent(committee, tmp_path, monkeypatch):
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_POLL", 0.0)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.APPROVAL_POLL", 0.0)
 
     async def run(ordered, twin=None):
         return await end_of(ceremonies_of(database, DirectFanout(committee, links_with(twin))), ordered.envelope)

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from keyquorum.admin.operators.releases import older_nodes
-from keyquorum.admin.operators.rosters import change_roster
-from keyquorum.admin.renewal import missing_signatures, next_roster
+from keyquorum.admin.rosters.editing import change_roster
+from keyquorum.admin.rosters.minimum_version import older_nodes
+from keyquorum.admin.rosters.rekeying import missing_signatures, next_roster
 from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin

@@ -15,13 +15,13 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum.addons.prepare.mapping import read_mapping
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum.cluster.profile import load_profile
 from keyquorum.data.formats.mapping_header import read_header
 from keyquorum.jobs.submit import read_statements
-from keyquorum.prepare.mapping import read_mapping
 from keyquorum_core.crypto.keywrap import load_keys
 from keyquorum_core.drill_report import DrillReport
 from keyquorum_core.errors import Reason

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.backup import testimony
+from keyquorum_core.backup import recovery_statements
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.rules import name_of
@@ -140,8 +140,8 @@ def test_a_late_testimony_that_does_not_count_still_retires_an_epoch(custodians)
     late, (nonce, _) = c.nodes[c.ids[1]].restoration, node.restoration.challenge()
     known, now = late.known(ME), int(c.clock.now)
     epochs = {where: replace(each, state="retired", retired_at=now) for where, each in known.epochs.items()}
-    said = testimony.RecoveryStatement(c.ids[1], ME, nonce.hex(), now, True, replace(known, epochs=epochs))
-    refused(Reason.RESTORED, node.restoration.vouch, nonce, [testimony.sign_testimony(said, late._identity)])
+    said = recovery_statements.RecoveryStatement(c.ids[1], ME, nonce.hex(), now, True, replace(known, epochs=epochs))
+    refused(Reason.RESTORED, node.restoration.vouch, nonce, [recovery_statements.sign_testimony(said, late._identity)])
     assert node.keystore.epoch("key-1", 1).state == "retired"
 
 

@@ -8,7 +8,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from tests.support import ceremonies
 from tests.support.custodian import build_committee
 from tests.support.legacy.committees import older_five, open_older_committee

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.admin.status import cluster
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver
 from keyquorum_coordinator.ledger.changes import ChangeRecorder as CoordinatorChanges
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy

@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.cluster.progress import silent
-from keyquorum.data import meaning
+from keyquorum.data import name_resolution
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
-from keyquorum.jobs.grants.named_data import find_data
+from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.errors import Reason
@@ -49,7 +49,7 @@ def test_a_stale_quorum_does_not_hide_which_team_has_listed_a_data_set(local, mo
         monkeypatch.setattr(committee.nodes[corrupt].changes, "states_of", committee.nodes[behind].changes.states_of)
 
     assert "warning" not in caplog.text
-    delay(monkeypatch, meaning, "data_set_in", change_sides)
+    delay(monkeypatch, name_resolution, "data_set_in", change_sides)
     refused(Reason.DIGEST, asyncio.run, Store(session).meant("scans"))
 
 

@@ -17,8 +17,8 @@ from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
-from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.coordinator.epochs import _is_real, confirm, rules_of
+from keyquorum_gpu_worker.cluster.epochs import _is_real, confirm, rules_of
+from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import connect, fails, next_roster
 from tests.support.keys import invented_epochs as real

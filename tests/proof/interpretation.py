@@ -11,7 +11,7 @@ from itertools import product
 
 import z3
 
-from keyquorum_core.deciding import is_commit_quorum
+from keyquorum_core.commit_quorums import is_commit_quorum
 from tests.proof import model
 from tests.support.samples.quorums import qualifies, subsets
 

@@ -5,7 +5,7 @@ import json
 import pytest
 from hypothesis import given, seed, settings
 
-from keyquorum_core.deciding import is_commit_quorum
+from keyquorum_core.commit_quorums import is_commit_quorum
 from keyquorum_core.quorum import Custodian, Quorum
 from tests.proof.interpretation import AXIOMS, attackers_of, commit_quorums_of, minimal, world_of
 from tests.proof.shipped_rules import named_thresholds, written_rules

@@ -19,7 +19,7 @@ import keyquorum_core
 import keyquorum_custodian.cli
 import keyquorum_gpu_worker.cli
 import keyquorum_runtime
-from keyquorum.admin.inbox import custodians as inbox_calls
+from keyquorum.admin.proposals import custodians as inbox_calls
 from keyquorum.cluster import session
 from keyquorum_coordinator.board.hosting import host
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -28,15 +28,16 @@ from keyquorum_core.policy import bundle as policy_bundle
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.server import launch, serve
-from keyquorum_gpu_worker import job, worker
-from keyquorum_gpu_worker.agent.contents import open_bundle
-from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.attempt import execution
+from keyquorum_gpu_worker import worker
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.environment import provider
-from keyquorum_gpu_worker.environment.checks import ProbeOutcome
-from keyquorum_gpu_worker.jail import fuse, spare
-from keyquorum_gpu_worker.jail.runner import JobRun
+from keyquorum_gpu_worker.jobs import job
+from keyquorum_gpu_worker.jobs.attempt import execution
+from keyquorum_gpu_worker.jobs.environment import provider
+from keyquorum_gpu_worker.jobs.environment.checks import ProbeOutcome
+from keyquorum_gpu_worker.sandbox import fuse, spare
+from keyquorum_gpu_worker.sandbox.runner import JobRun
+from keyquorum_gpu_worker.services.contents import open_bundle
+from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_runtime.joining import board
 from keyquorum_runtime.system import logs, process
 from tests.simulation import network

@@ -14,8 +14,8 @@ import keyquorum.cli
 import keyquorum_coordinator.cli
 import keyquorum_custodian.cli
 import keyquorum_gpu_worker.cli
-from keyquorum.admin.inbox import Inbox
-from keyquorum.admin.inbox.planning import plan
+from keyquorum.admin.proposals import Inbox
+from keyquorum.admin.proposals.planning import plan
 from keyquorum_coordinator.board.service import listening
 from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config

@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyProgress
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyProgress
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.legacy.protocol import protocol_of

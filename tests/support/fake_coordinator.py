@@ -20,6 +20,7 @@ import grpc.aio
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
 from keyquorum_core.crypto.signing import open_envelope, peek_payload
+from keyquorum_core.entries.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.job.manifest import (
     Manifest,
@@ -30,7 +31,6 @@ from keyquorum_core.job.telemetry import (
     TELEMETRY_TYPE,
     Batch,
 )
-from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.release.key_request import open_request
 from keyquorum_core.release.protocol import CustodianAnswer, ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb

@@ -1,14 +1,15 @@
-"""The tasks of operators and auditors.
+"""The operators' tasks, and the cluster's status.
 
 - ``methods``: the client's methods for the status, for keys and for operators
-- ``key_methods``: the client's methods that read keys
-- ``operators``: the operators' tasks: ceremonies, rosters and drills
-- ``renewal``: replaces a custodian's keys
-- ``inbox``: joins a cluster, and signs its documents
+- ``proposals``: joins a cluster, and signs its documents
 - ``status``: the status of a cluster
 - ``report_pages``: what the HTML reports of drills and audits share
-- ``audit``: monitors the ledger, and writes reports
-- ``collateral``: fetches the vendors' certificates and lists
-- ``policy_sets``: the sets of controls that come with keyquorum
-- ``transfers``: the client's methods that pass an owner's name to an heir
+- ``documents``: the operators' signed documents
+- ``drills``: drills
+- ``event_streams``: follows a ceremony or a drill while the coordinator restarts
+- ``hardware``: measurements, evidence and enrolment of hardware
+- ``keys``: keys and their ceremonies
+- ``policies``: policies
+- ``revocations``: revocations
+- ``rosters``: rosters and their changes
 """

@@ -9,17 +9,17 @@ from contextlib import suppress
 from dataclasses import replace as changed
 from pathlib import Path
 
-from keyquorum.admin.operators.ceremonies import CeremonyClient, CeremonyRecord, Ended
-from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offers
-from keyquorum.admin.operators.dependents import Dependent, list_dependents
-from keyquorum.admin.operators.drills import DrillClient, DrillState, FinishedDrill, MomentCallback
-from keyquorum.admin.operators.orders import peek_order
-from keyquorum.admin.operators.revocations import HeldRevocations, fetch, revocation_lists
-from keyquorum.admin.operators.subjects import resolve, typed
+from keyquorum.admin.drills.running import DrillClient, DrillState, FinishedDrill, MomentCallback
+from keyquorum.admin.keys.ceremonies import CeremonyClient, CeremonyRecord, Ended
+from keyquorum.admin.keys.dependents import Dependent, list_dependents
+from keyquorum.admin.keys.orders import peek_order
+from keyquorum.admin.revocations.lists import HeldRevocations, fetch, revocation_lists
+from keyquorum.admin.revocations.subjects import resolve, typed
+from keyquorum.admin.rosters.certificates import CertificateOffers, fetch_offers
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.erasures import erasure_findings
 from keyquorum.admin.status.ineffective_entries import entry_findings
-from keyquorum.admin.status.verified import VerifiedEpochs
+from keyquorum.admin.status.verified_epochs import VerifiedEpochs
 from keyquorum.admin.status.workers import WorkerInfo, list_workers
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.connection import ClientConnection
@@ -33,7 +33,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import FULL
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.revocations import TARGETS
-from keyquorum_runtime.outlook.findings import in_causal_order
+from keyquorum_runtime.readiness.findings import in_causal_order
 from keyquorum_runtime.tls.expiry import own_expiry
 
 

@@ -4,17 +4,9 @@ This module imports only the table of commands, so that ``--help`` and ``--versi
 
 - ``table``: all commands, and the module that has each
 - ``examples``: the examples in the commands' help
-- ``owners``: commands for jobs and data
-- ``operators``: commands that run a cluster
-- ``hardware``: commands for evidence and measurements
-- ``auditors``: commands that verify the ledger
-- ``age_plugin``: the program ``age-plugin-keyquorum``
 - ``plugins``: commands that other distributions add
-- ``migrate``: ``keyquorum data migrate``
-- ``recover``: ``keyquorum recover``
 - ``version``: prints the version as JSON
 - ``ui``: options and output that several commands share
-- ``connect``: a local port that leads to a service
 """
 
 from __future__ import annotations

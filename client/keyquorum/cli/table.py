@@ -11,262 +11,262 @@ _LOCAL = Command("keyquorum.cli.plugins:not_installed", placeholder=True)
 _JOB = CommandGroup(
     "Run encrypted jobs on attested GPU workers, and get results.",
     {
-        "submit": Command("keyquorum.cli.owners.job:submit"),
-        "list": Command("keyquorum.cli.owners.job:list_jobs"),
-        "show": Command("keyquorum.cli.owners.job:status"),
-        "status": Command("keyquorum.cli.owners.job:status", replaced_by="job show"),
-        "result": Command("keyquorum.cli.owners.job:result"),
-        "logs": Command("keyquorum.cli.owners.job:logs"),
-        "telemetry": Command("keyquorum.cli.owners.job:telemetry"),
-        "cancel": Command("keyquorum.cli.owners.job:cancel"),
-        "delete": Command("keyquorum.cli.owners.job:delete"),
-        "pack": Command("keyquorum.cli.owners.job_packed:pack"),
-        "verify": Command("keyquorum.cli.owners.job_packed:verify"),
-        "fetch": Command("keyquorum.cli.owners.job_packed:fetch"),
-        "unpack": Command("keyquorum.cli.owners.job_packed:unpack"),
+        "submit": Command("keyquorum.jobs.commands.job:submit"),
+        "list": Command("keyquorum.jobs.commands.job:list_jobs"),
+        "show": Command("keyquorum.jobs.commands.job:status"),
+        "status": Command("keyquorum.jobs.commands.job:status", replaced_by="job show"),
+        "result": Command("keyquorum.jobs.commands.job:result"),
+        "logs": Command("keyquorum.jobs.commands.job:logs"),
+        "telemetry": Command("keyquorum.jobs.commands.job:telemetry"),
+        "cancel": Command("keyquorum.jobs.commands.job:cancel"),
+        "delete": Command("keyquorum.jobs.commands.job:delete"),
+        "pack": Command("keyquorum.jobs.commands.packed:pack"),
+        "verify": Command("keyquorum.jobs.commands.packed:verify"),
+        "fetch": Command("keyquorum.jobs.commands.packed:fetch"),
+        "unpack": Command("keyquorum.jobs.commands.packed:unpack"),
         "try": _LOCAL,
-        "revoke": Command("keyquorum.cli.operators.revoke:revoke_job", replaced_by="revoke job"),
+        "revoke": Command("keyquorum.admin.revocations.commands.revoke:revoke_job", replaced_by="revoke job"),
     },
 )
 _DATA = CommandGroup(
     "Encrypt and decrypt files, and store them as data sets.",
     {
-        "encrypt": Command("keyquorum.cli.owners.data:encrypt"),
-        "decrypt": Command("keyquorum.cli.owners.data:decrypt"),
-        "show": Command("keyquorum.cli.owners.data:show"),
-        "rewrap": Command("keyquorum.cli.owners.data:rewrap"),
-        "migrate": Command("keyquorum.cli.migrate:migrate"),
-        "confirm": Command("keyquorum.cli.owners.data:confirm"),
-        "push": Command("keyquorum.cli.owners.data_store:push"),
-        "list": Command("keyquorum.cli.owners.data_store:list_data_sets"),
-        "pull": Command("keyquorum.cli.owners.data_store:pull"),
-        "remove": Command("keyquorum.cli.owners.data_store:remove"),
-        "register": Command("keyquorum.cli.owners.data_notices:register"),
-        "deregister": Command("keyquorum.cli.owners.data_notices:deregister"),
-        "postpone": Command("keyquorum.cli.owners.data_notices:postpone"),
+        "encrypt": Command("keyquorum.data.commands.files:encrypt"),
+        "decrypt": Command("keyquorum.data.commands.files:decrypt"),
+        "show": Command("keyquorum.data.commands.files:show"),
+        "rewrap": Command("keyquorum.data.commands.files:rewrap"),
+        "migrate": Command("keyquorum.data.commands.migrate:migrate"),
+        "confirm": Command("keyquorum.data.commands.files:confirm"),
+        "push": Command("keyquorum.data.commands.store:push"),
+        "list": Command("keyquorum.data.commands.store:list_data_sets"),
+        "pull": Command("keyquorum.data.commands.store:pull"),
+        "remove": Command("keyquorum.data.commands.store:remove"),
+        "register": Command("keyquorum.data.commands.notices:register"),
+        "deregister": Command("keyquorum.data.commands.notices:deregister"),
+        "postpone": Command("keyquorum.data.commands.notices:postpone"),
     },
 )
 _SECRET = CommandGroup(
     "Encrypt and decrypt small secrets, and generate data keys.",
     {
-        "encrypt": Command("keyquorum.cli.owners.secret:encrypt"),
-        "decrypt": Command("keyquorum.cli.owners.secret:decrypt"),
-        "rewrap": Command("keyquorum.cli.owners.secret:rewrap"),
-        "data-key": Command("keyquorum.cli.owners.secret:data_key"),
-        "epochs": Command("keyquorum.cli.owners.secret:epochs"),
-        "oldest": Command("keyquorum.cli.owners.secret:oldest"),
-        "release": Command("keyquorum.cli.owners.secret:release"),
+        "encrypt": Command("keyquorum.secrets.commands.secret:encrypt"),
+        "decrypt": Command("keyquorum.secrets.commands.secret:decrypt"),
+        "rewrap": Command("keyquorum.secrets.commands.secret:rewrap"),
+        "data-key": Command("keyquorum.secrets.commands.secret:data_key"),
+        "epochs": Command("keyquorum.secrets.commands.secret:epochs"),
+        "oldest": Command("keyquorum.secrets.commands.secret:oldest"),
+        "release": Command("keyquorum.secrets.commands.secret:release"),
     },
 )
 _AGE = CommandGroup(
     "Make recipients and identities for age and SOPS.",
     {
-        "recipient": Command("keyquorum.cli.owners.age:recipient"),
-        "identity": Command("keyquorum.cli.owners.age:identity"),
+        "recipient": Command("keyquorum.secrets.commands.age:recipient"),
+        "identity": Command("keyquorum.secrets.commands.age:identity"),
     },
 )
 _GRANT = CommandGroup(
     "Let other owners' jobs decrypt your data sets.",
     {
-        "request": Command("keyquorum.cli.owners.grant_review:request"),
-        "review": Command("keyquorum.cli.owners.grant_review:review"),
-        "uses": Command("keyquorum.cli.owners.grant_review:uses"),
-        "withdraw": Command("keyquorum.cli.owners.grant_review:withdraw"),
-        "create": Command("keyquorum.cli.owners.grant:create"),
-        "digest": Command("keyquorum.cli.owners.grant:digest"),
-        "list": Command("keyquorum.cli.owners.grant:list_grants"),
-        "revoke": Command("keyquorum.cli.owners.grant:revoke"),
+        "request": Command("keyquorum.sharing.commands.review:request"),
+        "review": Command("keyquorum.sharing.commands.review:review"),
+        "uses": Command("keyquorum.sharing.commands.review:uses"),
+        "withdraw": Command("keyquorum.sharing.commands.review:withdraw"),
+        "create": Command("keyquorum.sharing.commands.grant:create"),
+        "digest": Command("keyquorum.sharing.commands.grant:digest"),
+        "list": Command("keyquorum.sharing.commands.grant:list_grants"),
+        "revoke": Command("keyquorum.sharing.commands.grant:revoke"),
     },
 )
 _SERVICE = CommandGroup(
     "Give secrets and data to servers in confidential VMs.",
     {
-        "create": Command("keyquorum.cli.owners.service:create"),
-        "update": Command("keyquorum.cli.owners.service:update"),
-        "list": Command("keyquorum.cli.owners.service:list_services"),
-        "scale": Command("keyquorum.cli.owners.service:scale"),
-        "revoke": Command("keyquorum.cli.owners.service:revoke"),
-        "export": Command("keyquorum.cli.owners.service:export"),
-        "connect": Command("keyquorum.cli.connect:connect"),
+        "create": Command("keyquorum.services.commands.service:create"),
+        "update": Command("keyquorum.services.commands.service:update"),
+        "list": Command("keyquorum.services.commands.service:list_services"),
+        "scale": Command("keyquorum.services.commands.service:scale"),
+        "revoke": Command("keyquorum.services.commands.service:revoke"),
+        "export": Command("keyquorum.services.commands.service:export"),
+        "connect": Command("keyquorum.services.commands.connect:connect"),
         "try": _LOCAL,
     },
 )
 _APPROVAL = CommandGroup(
     "Request approvals that a policy requires for a key release.",
     {
-        "ask": Command("keyquorum.cli.owners.approval:ask"),
-        "list": Command("keyquorum.cli.owners.approval:list_requests"),
+        "ask": Command("keyquorum.sharing.commands.approval:ask"),
+        "list": Command("keyquorum.sharing.commands.approval:list_requests"),
     },
 )
 _GATEWAY = CommandGroup(
     "Serve keys to Vault's clients, such as SOPS, and to Kubernetes.",
     {
-        "allow": Command("keyquorum.cli.owners.gateway:allow"),
-        "revoke": Command("keyquorum.cli.owners.gateway:revoke"),
-        "serve": Command("keyquorum.cli.owners.gateway:serve"),
+        "allow": Command("keyquorum.addons.gateway.commands:allow"),
+        "revoke": Command("keyquorum.addons.gateway.commands:revoke"),
+        "serve": Command("keyquorum.addons.gateway.commands:serve"),
     },
 )
 _TEAM = CommandGroup(
     "Delegate your rights to people and workloads.",
     {
-        "add": Command("keyquorum.cli.owners.team:add"),
-        "remove": Command("keyquorum.cli.owners.team:remove"),
-        "show": Command("keyquorum.cli.owners.team:show"),
-        "profile": Command("keyquorum.cli.owners.team:profile_for"),
+        "add": Command("keyquorum.sharing.commands.team:add"),
+        "remove": Command("keyquorum.sharing.commands.team:remove"),
+        "show": Command("keyquorum.sharing.commands.team:show"),
+        "profile": Command("keyquorum.sharing.commands.team:profile_for"),
     },
 )
 _PREPARE = CommandGroup(
     "Remove or protect sensitive data before a job uses it.",
     {
-        "run": Command("keyquorum.cli.owners.prepare:run"),
-        "check": Command("keyquorum.cli.owners.prepare:check"),
-        "detokenize": Command("keyquorum.cli.owners.prepare:detokenize"),
-        "budget": Command("keyquorum.cli.owners.prepare:budget"),
+        "run": Command("keyquorum.addons.prepare.commands:run"),
+        "check": Command("keyquorum.addons.prepare.commands:check"),
+        "detokenize": Command("keyquorum.addons.prepare.commands:detokenize"),
+        "budget": Command("keyquorum.addons.prepare.commands:budget"),
     },
 )
 _WORKER = CommandGroup(
     "List the workers, and show what they provide.",
     {
-        "list": Command("keyquorum.cli.owners.worker:list_workers"),
-        "show": Command("keyquorum.cli.owners.worker:show"),
+        "list": Command("keyquorum.jobs.commands.worker:list_workers"),
+        "show": Command("keyquorum.jobs.commands.worker:show"),
     },
 )
 _IDENTITY = CommandGroup(
     "Create key files, and transfer data to a new owner.",
     {
-        "create": Command("keyquorum.cli.owners.identity:create"),
-        "request": Command("keyquorum.cli.owners.identity:request"),
-        "show": Command("keyquorum.cli.operators.transfer:show"),
-        "transfer": Command("keyquorum.cli.operators.transfer:transfer"),
-        "accept": Command("keyquorum.cli.operators.transfer:accept"),
-        "cancel": Command("keyquorum.cli.operators.transfer:cancel"),
-        "send": Command("keyquorum.cli.operators.transfer:send"),
+        "create": Command("keyquorum.cluster.commands:create"),
+        "request": Command("keyquorum.cluster.commands:request"),
+        "show": Command("keyquorum.sharing.commands.transfer:show"),
+        "transfer": Command("keyquorum.sharing.commands.transfer:transfer"),
+        "accept": Command("keyquorum.sharing.commands.transfer:accept"),
+        "cancel": Command("keyquorum.sharing.commands.transfer:cancel"),
+        "send": Command("keyquorum.sharing.commands.transfer:send"),
     },
 )
 _CLUSTER = CommandGroup(
     "Plan and apply changes to the cluster, and show its state.",
     {
-        "status": Command("keyquorum.cli.operators.cluster:status"),
-        "calendar": Command("keyquorum.cli.operators.calendar:calendar"),
-        "plan": Command("keyquorum.cli.operators.cluster_plan:plan"),
-        "apply": Command("keyquorum.cli.operators.cluster_plan:apply"),
+        "status": Command("keyquorum.admin.status.commands.status:status"),
+        "calendar": Command("keyquorum.admin.status.commands.calendar:calendar"),
+        "plan": Command("keyquorum.admin.proposals.commands.plan:plan"),
+        "apply": Command("keyquorum.admin.proposals.commands.plan:apply"),
     },
 )
 _KEY = CommandGroup(
     "Create, list, rotate and destroy threshold keys.",
     {
-        "create": Command("keyquorum.cli.operators.key:create"),
-        "list": Command("keyquorum.cli.operators.key:list_keys"),
-        "show": Command("keyquorum.cli.operators.key:show"),
-        "rotate": Command("keyquorum.cli.operators.ceremony:rotate"),
-        "repair": Command("keyquorum.cli.operators.ceremony:repair"),
-        "destroy": Command("keyquorum.cli.operators.ceremony:destroy"),
-        "send": Command("keyquorum.cli.operators.ceremony:send"),
-        "ceremonies": Command("keyquorum.cli.operators.ceremony:ceremonies"),
-        "cancel": Command("keyquorum.cli.operators.ceremony:cancel"),
-        "export": Command("keyquorum.cli.owners.seal:export"),
+        "create": Command("keyquorum.admin.keys.commands.key:create"),
+        "list": Command("keyquorum.admin.keys.commands.key:list_keys"),
+        "show": Command("keyquorum.admin.keys.commands.key:show"),
+        "rotate": Command("keyquorum.admin.keys.commands.ceremony:rotate"),
+        "repair": Command("keyquorum.admin.keys.commands.ceremony:repair"),
+        "destroy": Command("keyquorum.admin.keys.commands.ceremony:destroy"),
+        "send": Command("keyquorum.admin.keys.commands.ceremony:send"),
+        "ceremonies": Command("keyquorum.admin.keys.commands.ceremony:ceremonies"),
+        "cancel": Command("keyquorum.admin.keys.commands.ceremony:cancel"),
+        "export": Command("keyquorum.data.commands.seal:export"),
     },
 )
 _ROSTER = CommandGroup(
     "Create, change and show rosters: signed lists of the custodians.",
     {
-        "create": Command("keyquorum.cli.operators.roster:create"),
-        "show": Command("keyquorum.cli.operators.roster:show"),
-        "change": Command("keyquorum.cli.operators.roster_change:change"),
-        "sign": Command("keyquorum.cli.operators.sign_file:cosign", replaced_by="sign FILE"),
-        "merge": Command("keyquorum.cli.operators.roster_change:merge"),
-        "follow": Command("keyquorum.cli.operators.roster_change:follow"),
+        "create": Command("keyquorum.admin.rosters.commands.roster:create"),
+        "show": Command("keyquorum.admin.rosters.commands.roster:show"),
+        "change": Command("keyquorum.admin.rosters.commands.change:change"),
+        "sign": Command("keyquorum.admin.documents.commands.sign_file:cosign", replaced_by="sign FILE"),
+        "merge": Command("keyquorum.admin.rosters.commands.change:merge"),
+        "follow": Command("keyquorum.admin.rosters.commands.change:follow"),
     },
 )
 _BULLETIN = CommandGroup(
     "Create, renew and show bulletins, such as reference values.",
     {
-        "create": Command("keyquorum.cli.operators.bulletin:create"),
-        "renew": Command("keyquorum.cli.operators.bulletin:renew"),
-        "show": Command("keyquorum.cli.operators.bulletin:show"),
+        "create": Command("keyquorum.admin.documents.commands.bulletin:create"),
+        "renew": Command("keyquorum.admin.documents.commands.bulletin:renew"),
+        "show": Command("keyquorum.admin.documents.commands.bulletin:show"),
     },
 )
 _OPERATOR = CommandGroup(
     "Sign and show bulletins and orders.",
     {
-        "sign": Command("keyquorum.cli.operators.bulletin:create", replaced_by="bulletin create"),
-        "cosign": Command("keyquorum.cli.operators.sign_file:cosign", replaced_by="sign FILE"),
-        "renew": Command("keyquorum.cli.operators.bulletin:renew", replaced_by="bulletin renew"),
-        "show": Command("keyquorum.cli.operators.bulletin:show", replaced_by="bulletin show"),
+        "sign": Command("keyquorum.admin.documents.commands.bulletin:create", replaced_by="bulletin create"),
+        "cosign": Command("keyquorum.admin.documents.commands.sign_file:cosign", replaced_by="sign FILE"),
+        "renew": Command("keyquorum.admin.documents.commands.bulletin:renew", replaced_by="bulletin renew"),
+        "show": Command("keyquorum.admin.documents.commands.bulletin:show", replaced_by="bulletin show"),
     },
     replaced_by="bulletin",
 )
 _CONTROLS = CommandGroup(
     "Show controls (tables of rules by classification) and compile them to policies.",
     {
-        "list": Command("keyquorum.cli.operators.policy:controls_list"),
-        "show": Command("keyquorum.cli.operators.policy:controls_show"),
-        "compile": Command("keyquorum.cli.operators.policy:controls_compile"),
+        "list": Command("keyquorum.admin.policies.commands:controls_list"),
+        "show": Command("keyquorum.admin.policies.commands:controls_show"),
+        "compile": Command("keyquorum.admin.policies.commands:controls_compile"),
     },
 )
 _POLICY = CommandGroup(
     "Check, test and sign policies.",
     {
-        "check": Command("keyquorum.cli.operators.policy:check"),
-        "test": Command("keyquorum.cli.operators.policy:run_scenarios"),
-        "explain": Command("keyquorum.cli.operators.policy:explain"),
-        "analyze": Command("keyquorum.cli.operators.policy:analyze"),
-        "sign": Command("keyquorum.cli.operators.policy:sign"),
-        "sign-list": Command("keyquorum.cli.operators.policy:sign_list"),
+        "check": Command("keyquorum.admin.policies.commands:check"),
+        "test": Command("keyquorum.admin.policies.commands:run_scenarios"),
+        "explain": Command("keyquorum.admin.policies.commands:explain"),
+        "analyze": Command("keyquorum.admin.policies.commands:analyze"),
+        "sign": Command("keyquorum.admin.policies.commands:sign"),
+        "sign-list": Command("keyquorum.admin.policies.commands:sign_list"),
         "controls": _CONTROLS,
     },
 )
 _REVOKE = CommandGroup(
     "Revoke jobs, owners, workers, machines and other subjects.",
     {
-        "job": Command("keyquorum.cli.operators.revoke:job"),
-        "owner": Command("keyquorum.cli.operators.revoke:owner"),
-        "worker": Command("keyquorum.cli.operators.revoke:worker"),
-        "hardware": Command("keyquorum.cli.operators.revoke:hardware"),
-        "measurement": Command("keyquorum.cli.operators.revoke:measurement"),
-        "policy": Command("keyquorum.cli.operators.revoke:policy"),
-        "roster": Command("keyquorum.cli.operators.revoke:roster"),
-        "send": Command("keyquorum.cli.operators.revoke:send"),
-        "list": Command("keyquorum.cli.operators.revoke:show"),
+        "job": Command("keyquorum.admin.revocations.commands.revoke:job"),
+        "owner": Command("keyquorum.admin.revocations.commands.revoke:owner"),
+        "worker": Command("keyquorum.admin.revocations.commands.revoke:worker"),
+        "hardware": Command("keyquorum.admin.revocations.commands.revoke:hardware"),
+        "measurement": Command("keyquorum.admin.revocations.commands.revoke:measurement"),
+        "policy": Command("keyquorum.admin.revocations.commands.revoke:policy"),
+        "roster": Command("keyquorum.admin.revocations.commands.revoke:roster"),
+        "send": Command("keyquorum.admin.revocations.commands.revoke:send"),
+        "list": Command("keyquorum.admin.revocations.commands.revoke:show"),
     },
 )
 _DRILL = CommandGroup(
     "Rehearse failures on a canary key.",
     {
-        "list": Command("keyquorum.cli.operators.drill:list_drills"),
-        "prepare": Command("keyquorum.cli.operators.drill:prepare"),
-        "run": Command("keyquorum.cli.operators.drill:run"),
-        "show": Command("keyquorum.cli.operators.drill:show"),
-        "cancel": Command("keyquorum.cli.operators.drill:cancel"),
+        "list": Command("keyquorum.admin.drills.commands:list_drills"),
+        "prepare": Command("keyquorum.admin.drills.commands:prepare"),
+        "run": Command("keyquorum.admin.drills.commands:run"),
+        "show": Command("keyquorum.admin.drills.commands:show"),
+        "cancel": Command("keyquorum.admin.drills.commands:cancel"),
     },
 )
 _QUORUM = CommandGroup(
     "Explain a quorum rule.",
     {
-        "explain": Command("keyquorum.cli.operators.quorum:explain"),
+        "explain": Command("keyquorum.admin.rosters.commands.quorum:explain"),
     },
 )
 _ENROL = CommandGroup(
     "Enrol the TPM of a worker.",
     {
-        "challenge": Command("keyquorum.cli.hardware.enrol:challenge"),
-        "confirm": Command("keyquorum.cli.hardware.enrol:confirm"),
-        "google": Command("keyquorum.cli.hardware.enrol:google"),
+        "challenge": Command("keyquorum.admin.hardware.commands.enrol:challenge"),
+        "confirm": Command("keyquorum.admin.hardware.commands.enrol:confirm"),
+        "google": Command("keyquorum.admin.hardware.commands.enrol:google"),
     },
 )
 _MEASURE = CommandGroup(
     "Compute the measurements of an image, for reference values.",
     {
-        "snp": Command("keyquorum.cli.hardware.measure:snp"),
-        "tdx": Command("keyquorum.cli.hardware.measure:tdx"),
-        "tpm": Command("keyquorum.cli.hardware.measure:tpm"),
-        "disk": Command("keyquorum.cli.hardware.measure_disk:disk"),
+        "snp": Command("keyquorum.admin.hardware.commands.measure:snp"),
+        "tdx": Command("keyquorum.admin.hardware.commands.measure:tdx"),
+        "tpm": Command("keyquorum.admin.hardware.commands.measure:tpm"),
+        "disk": Command("keyquorum.admin.hardware.commands.measure_disk:disk"),
     },
 )
 _ATTEST = CommandGroup(
     "Verify the attestation evidence of workers.",
     {
-        "verify": Command("keyquorum.cli.hardware.attest:verify"),
+        "verify": Command("keyquorum.admin.hardware.commands.attest:verify"),
         "enrol": _ENROL,
         "measure": _MEASURE,
     },
@@ -274,33 +274,33 @@ _ATTEST = CommandGroup(
 _COLLATERAL = CommandGroup(
     "Refresh vendors' certificates and token issuers' keys.",
     {
-        "refresh": Command("keyquorum.cli.operators.collateral:refresh"),
-        "deliver": Command("keyquorum.cli.operators.collateral:deliver"),
-        "issuer": Command("keyquorum.cli.operators.collateral:issuer"),
+        "refresh": Command("keyquorum.addons.collateral.commands:refresh"),
+        "deliver": Command("keyquorum.addons.collateral.commands:deliver"),
+        "issuer": Command("keyquorum.addons.collateral.commands:issuer"),
     },
 )
 _AUDIT = CommandGroup(
     "Monitor the ledger and write audit reports.",
     {
-        "report": Command("keyquorum.cli.auditors.audit:report"),
-        "watch": Command("keyquorum.cli.auditors.audit:watch"),
-        "exposure": Command("keyquorum.cli.auditors.audit_exposure:exposure"),
+        "report": Command("keyquorum.addons.audit.commands.audit:report"),
+        "watch": Command("keyquorum.addons.audit.commands.audit:watch"),
+        "exposure": Command("keyquorum.addons.audit.commands.exposure:exposure"),
     },
 )
 _LEDGER = CommandGroup(
     "Verify the ledger, a transparency log of all key releases.",
     {
-        "checkpoint": Command("keyquorum.cli.auditors.ledger:checkpoint"),
-        "verify": Command("keyquorum.cli.auditors.ledger:verify"),
-        "prove": Command("keyquorum.cli.auditors.ledger:prove"),
-        "export": Command("keyquorum.cli.auditors.ledger:export"),
+        "checkpoint": Command("keyquorum.addons.audit.commands.ledger:checkpoint"),
+        "verify": Command("keyquorum.addons.audit.commands.ledger:verify"),
+        "prove": Command("keyquorum.addons.audit.commands.ledger:prove"),
+        "export": Command("keyquorum.addons.audit.commands.ledger:export"),
     },
 )
 _WITNESS = CommandGroup(
     "Run an independent witness, which cosigns the ledger.",
     {
-        "create": Command("keyquorum.cli.auditors.witness:create"),
-        "serve": Command("keyquorum.cli.auditors.witness:serve"),
+        "create": Command("keyquorum.addons.audit.commands.witness:create"),
+        "serve": Command("keyquorum.addons.audit.commands.witness:serve"),
     },
 )
 
@@ -314,16 +314,18 @@ PROGRAM = Program(
             {
                 "demo": _LOCAL._replace(summary="Watch an encrypted job run on a temporary local cluster."),
                 "up": _LOCAL._replace(summary="Start a cluster on this machine to try things out."),
-                "join": Command("keyquorum.cli.operators.inbox:join", "Join your organisation's cluster."),
+                "join": Command("keyquorum.admin.proposals.commands.inbox:join", "Join your organisation's cluster."),
                 "status": Command(
-                    "keyquorum.cli.operators.cluster:status", "Show whether the cluster works, and what is offline."
+                    "keyquorum.admin.status.commands.status:status",
+                    "Show whether the cluster works, and what is offline.",
                 ),
                 "key": _KEY,
                 "job": _JOB,
                 "secret": _SECRET,
                 "data": _DATA,
                 "console": Command(
-                    "keyquorum.cli.owners.console:console", "Show the cluster, your jobs and your inbox in a browser."
+                    "keyquorum.addons.console.commands:console",
+                    "Show the cluster, your jobs and your inbox in a browser.",
                 ),
                 "down": _LOCAL._replace(summary="Stop the cluster that `keyquorum up` started."),
             },
@@ -334,7 +336,7 @@ PROGRAM = Program(
                 "worker": _WORKER,
                 "service": _SERVICE,
                 "prepare": _PREPARE,
-                "seal": Command("keyquorum.cli.owners.seal:seal", "Encrypt data for the cluster without a network."),
+                "seal": Command("keyquorum.data.commands.seal:seal", "Encrypt data for the cluster without a network."),
                 "age": _AGE,
                 "gateway": _GATEWAY,
                 "version": Command("keyquorum.cli.version:version", replaced_by="--version"),
@@ -346,14 +348,14 @@ PROGRAM = Program(
             {
                 "identity": _IDENTITY,
                 "unlock": Command(
-                    "keyquorum.cli.owners.identity:unlock", "Start a key agent, and enter your passphrase only once."
+                    "keyquorum.cluster.commands:unlock", "Start a key agent, and enter your passphrase only once."
                 ),
-                "lock": Command("keyquorum.cli.owners.identity:lock", "Stop the key agent of `keyquorum unlock`."),
+                "lock": Command("keyquorum.cluster.commands:lock", "Stop the key agent of `keyquorum unlock`."),
                 "team": _TEAM,
                 "grant": _GRANT,
                 "approval": _APPROVAL,
                 "recover": Command(
-                    "keyquorum.cli.recover:recover", "Decrypt your data from backups, without a cluster."
+                    "keyquorum.addons.recovery.commands:recover", "Decrypt your data from backups, without a cluster."
                 ),
             },
             folded=True,
@@ -363,7 +365,8 @@ PROGRAM = Program(
             {
                 "cluster": _CLUSTER,
                 "sign": Command(
-                    "keyquorum.cli.operators.inbox:sign", "Sign a file, or the changes that wait for your signature."
+                    "keyquorum.admin.proposals.commands.inbox:sign",
+                    "Sign a file, or the changes that wait for your signature.",
                 ),
                 "drill": _DRILL,
                 "revoke": _REVOKE,
@@ -372,9 +375,9 @@ PROGRAM = Program(
                 "roster": _ROSTER,
                 "bulletin": _BULLETIN,
                 "operator": _OPERATOR,
-                "renew": Command("keyquorum.cli.operators.renew:renew", replaced_by="rekey"),
+                "renew": Command("keyquorum.admin.rosters.commands.rekey:renew", replaced_by="rekey"),
                 "rekey": Command(
-                    "keyquorum.cli.operators.renew:renew",
+                    "keyquorum.admin.rosters.commands.rekey:renew",
                     "Replace the keys of a custodian that may be compromised.",
                 ),
             },

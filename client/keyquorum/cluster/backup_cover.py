@@ -11,7 +11,7 @@ from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of, skipped_if_older
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_runtime.outlook.serving import backup_lacks, is_in_backup
+from keyquorum_runtime.readiness.serving import backup_lacks, is_in_backup
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,10 +16,10 @@ from types import TracebackType
 from typing import Final, Self
 
 from keyquorum.cluster.changes import ClusterChanges, Reading
-from keyquorum_core.causes import grouped
 from keyquorum_core.changes.agreement import HELD_BACK, ChangeOutcome, Confirmation, LedgerStatements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.refusal_causes import grouped
 from keyquorum_core.times import LAST_SECOND, utc
 
 _LOG = logging.getLogger("keyquorum")

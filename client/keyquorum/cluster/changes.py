@@ -28,7 +28,7 @@ from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, shown, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, shown, to_verify
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""

@@ -11,7 +11,7 @@ from keyquorum.cli.ui import output
 from keyquorum_runtime.terminal.durations import seconds_until
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.files.keeper.calls import Unlocked
+    from keyquorum.cluster.files.key_agent.calls import Unlocked
 
 
 def create(
@@ -102,7 +102,7 @@ def unlock(
     Until the agent expires, your commands and programs on this machine need no passphrase. The agent signs and decrypts
     for any program that runs as your user, but never reveals the keys. It is available only on Linux.
     """
-    from keyquorum.cluster.files.keeper import calls
+    from keyquorum.cluster.files.key_agent import calls
     from keyquorum.cluster.files.keyfiles import passphrase_for
     from keyquorum_runtime.disk.files import read_bytes
 
@@ -149,7 +149,7 @@ def lock(
 
     Programs that are still running can no longer sign or decrypt with its keys.
     """
-    from keyquorum.cluster.files.keeper import calls
+    from keyquorum.cluster.files.key_agent import calls
     from keyquorum_runtime.disk.files import read_bytes
 
     calls.require_linux()

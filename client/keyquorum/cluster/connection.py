@@ -30,9 +30,9 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc as drills_rpc
 from keyquorum_protos.v1 import sealing_pb2_grpc as sealing_rpc
 from keyquorum_runtime.caller.connection import CoordinatorConnection
-from keyquorum_runtime.rpc.claimed import UnverifiedValue
 from keyquorum_runtime.rpc.errors import busy
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff, may_pass
+from keyquorum_runtime.rpc.unverified import UnverifiedValue
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.connections import dns_name
 from keyquorum_runtime.tls.tls_files import TlsFiles

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.one_reading import TopicReader, from_one_reading
+from keyquorum.cluster.consistent_reads import TopicReader, from_one_reading
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of, skipped_if_older
 from keyquorum_core.crypto.signing import PublicIdentity

@@ -18,7 +18,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.release.answers import Answers
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 
 CLOCK_SKEW = 120  # how many seconds a custodian's clock may be behind the owner's
 OPEN_SECONDS = 60.0

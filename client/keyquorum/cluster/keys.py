@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import ClusterChanges, Reading
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.cluster.files.marks import VerifiedFact
+from keyquorum.cluster.files.verified_facts import VerifiedFact
 from keyquorum.cluster.profile import Profile
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.certified import read_certificate, verify_certificate
@@ -33,7 +33,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, to_verify
 
 if TYPE_CHECKING:
     from keyquorum_core.crypto.keywrap import LoadedKeys

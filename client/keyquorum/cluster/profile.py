@@ -39,11 +39,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.files.ended_epochs import EndedEpochs
+from keyquorum.cluster.files.closed_epochs import EndedEpochs
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.files.profiles import find_profile
+from keyquorum_core.commit_quorums import is_commit_quorum
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.deciding import is_commit_quorum
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml

@@ -26,7 +26,7 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster, require_in_date
 from keyquorum_runtime.disk.files import local_folder
-from keyquorum_runtime.rpc.claimed import ignored
+from keyquorum_runtime.rpc.unverified import ignored
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord, MadeFor

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import ClusterChanges
-from keyquorum.cluster.one_reading import TopicReader, from_one_reading
+from keyquorum.cluster.consistent_reads import TopicReader, from_one_reading
 from keyquorum_core.changes.statement import MAX_ASKED, TopicState
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -71,8 +71,8 @@ class KnownDelegates:
 async def require_still_delegated(changes: TopicReader, manifest: Manifest, clock: Callable[[], float]) -> None:
     """Raises ``DELEGATION``, ``REVOKED`` or ``NO_QUORUM`` unless this manifest's delegate acts for its owner now."""
     from keyquorum_core.changes.delegations import delegations_topic, no_delegation
+    from keyquorum_core.changes.derived_entries import revoked
     from keyquorum_core.changes.owners import ended
-    from keyquorum_core.changes.standing import revoked
 
     if manifest.delegate is None:
         return
@@ -98,7 +98,7 @@ async def require_still_delegated(changes: TopicReader, manifest: Manifest, cloc
 
 def _is_revoked(mark: TopicState) -> bool:
     """A lift counts only once it is decided. So a lost one does not count either."""
-    from keyquorum_core.changes.standing import Standing
+    from keyquorum_core.changes.derived_entries import Standing
 
     return bool(mark.kept) or Standing.REVOKED in (mark.newest_means, mark.decided_means)
 

@@ -5,18 +5,17 @@
 - ``formats``: one module for each format
 - ``file``: describes a data set in a file
 - ``keys``: a data key, which encrypts and decrypts without the custodians
-- ``small``: encrypts small secrets
-- ``age``: the file keys of age
 - ``sealed``: seals and opens the bytes of a data set
 - ``storage_methods``: the client's methods that keep data available
 - ``store``: data sets in the coordinator's store
 - ``uses``: which jobs, services and grants need a data set
 - ``push_pull``: uploads and downloads data sets
 - ``classifications``: asks whether the cluster knows a classification
-- ``listing``: the owner's changes in the ledger
-- ``meaning``: what a quorum states that a name means
+- ``ledger_changes``: the owner's changes in the ledger
+- ``name_resolution``: what a quorum states that a name means
 - ``notices``: tells the custodians which files depend on an epoch
 - ``file_ids``: under which ids a file is registered, and which of them it may end
 - ``key_requests``: signed requests to the custodians
-- ``mailbox``: the key to which others encrypt their requests
+- ``commands``: the commands
+- ``migration``: moves all of an owner's data to the newest epochs
 """

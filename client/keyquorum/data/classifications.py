@@ -9,7 +9,7 @@ from keyquorum.cluster.profile import Profile
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1.coordinator_pb2 import CheckClassificationRequest, CheckClassificationResponse
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 _LOG = logging.getLogger("keyquorum")
 

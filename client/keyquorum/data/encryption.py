@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Protocol, cast
 
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading
-from keyquorum.cluster.heirs import require_own
+from keyquorum.cluster.inheritance import require_own
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import ClusterChangedError, Session
 from keyquorum.data.file import DataFile
@@ -145,8 +145,8 @@ async def confirm(session: Session, path: Path, progress: ProgressCallback) -> D
 
 async def ids_of(session: Session, path: Path, *, ending: bool) -> dict[tuple[str, int], list[str]]:
     """See the client's ``data_ids``."""
-    from keyquorum.data.age.recipient import SUFFIX, registered_by
     from keyquorum.data.file_ids import keeps_header_id, note_path, scan
+    from keyquorum.secrets.age.recipient import SUFFIX, registered_by
 
     # A recipient's file is public. Under another name, anyone could pass it off as a data set that is not needed.
     if path.suffix == SUFFIX:

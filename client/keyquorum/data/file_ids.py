@@ -33,7 +33,7 @@ from keyquorum_core.job.data_file import read_preamble
 from keyquorum_core.job.data_notice import HEADER_PREFIX, MAX_FILES, content_file, has_kind
 from keyquorum_protos.v1.data_notices_pb2 import ListDependentsRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
-from keyquorum_runtime.rpc.claimed import shown
+from keyquorum_runtime.rpc.unverified import shown
 
 _LOG = logging.getLogger("keyquorum")
 

@@ -16,7 +16,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
-from keyquorum.cluster.asking import CLOCK_SKEW, gather
+from keyquorum.cluster.key_release import CLOCK_SKEW, gather
 from keyquorum.cluster.keys import KeyRecord, require_not_erased
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session

@@ -24,7 +24,7 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.file import DataFile
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum.data.sealed.file import decrypt_sealed, is_sealed, read_sealed, replace_header, rewound
-from keyquorum.data.sealed.opening import open_header, rewrap_header
+from keyquorum.data.sealed.key_release import open_header, rewrap_header
 from keyquorum_core.datasets.body import MAGIC, CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.derivation import Combination, DerivedKey

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, Self, TypeVar
 
+from keyquorum.cluster.change_outcomes import CommandReport, PartsReader, RequiredOutcome, WarningReader
 from keyquorum.cluster.changes import ClusterChanges, Reading, is_certain
-from keyquorum.cluster.heirs import inherited_identities, previous_owners
-from keyquorum.cluster.one_reading import TopicReader
-from keyquorum.cluster.report import CommandReport, PartsReader, RequiredOutcome, WarningReader
+from keyquorum.cluster.consistent_reads import TopicReader
+from keyquorum.cluster.inheritance import inherited_identities, previous_owners
 from keyquorum.cluster.session import Session
-from keyquorum.data.meaning import (
+from keyquorum.data.name_resolution import (
     data_set_in,
     is_trusted,
     means_another,

@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING, overload
 from weakref import WeakValueDictionary
 
 from keyquorum.cluster.arguments import Time, wrong
+from keyquorum.cluster.closing import opens
 from keyquorum.cluster.files.streams import DataSink, DataSource
-from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data import encryption, key_requests
 from keyquorum.data.file import DEFAULT_NAME, DataFile
-from keyquorum.data.sealed import opening
+from keyquorum.data.sealed import key_release
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason
 
 if TYPE_CHECKING:
-    from keyquorum.data.age.recipient import AgeRecipient
     from keyquorum.data.keys import DataKey
-    from keyquorum.data.small.cipher import AsyncCipher
+    from keyquorum.secrets.age.recipient import AgeRecipient
+    from keyquorum.secrets.cipher import AsyncCipher
 
 
 class DataMethods:
@@ -42,7 +42,7 @@ class DataMethods:
         Raises ``NO_QUORUM`` unless a commit quorum has signed it, ``UNSUPPORTED`` if the committee is too large, and
         ``KEY_STATE`` if the epoch was destroyed.
         """
-        return await opening.fetch_sealing_key(self._session, key_id)
+        return await key_release.fetch_sealing_key(self._session, key_id)
 
     async def age_recipient(
         self, key: str, *, classification: str, export_control: str = "", until: Time | None = None
@@ -53,14 +53,14 @@ class DataMethods:
         most 366 days from now, and defaults to the expiry of the sealing key. Raises the errors of :meth:`key_export`
         and :meth:`data_register`.
         """
-        from keyquorum.data.age.asking import make_recipient
+        from keyquorum.secrets.age.key_requests import make_recipient
 
         return await make_recipient(self._session, key, classification, export_control, until)
 
     async def age_file_key(self, arguments: Sequence[str], body: bytes) -> bytes | None:
         """Decrypt one stanza of an age file, as the plugin does. Returns None if it is for another cluster or owner."""
-        from keyquorum.data.age.asking import open_stanza
-        from keyquorum.data.age.stanza import Stanza
+        from keyquorum.secrets.age.key_requests import open_stanza
+        from keyquorum.secrets.age.stanza import Stanza
 
         stanza, profile = Stanza.parse(arguments, body), self._session.profile
         if (stanza.description.cluster, stanza.description.owner) != (profile.cluster, profile.principal("owner").name):
@@ -283,7 +283,7 @@ class DataMethods:
 
     def _cipher(self, key: str, name: str | None, classification: str, export_control: str) -> AsyncCipher:
         """A cipher that keeps no key. Simultaneous calls share it: each would otherwise fill the reserve again."""
-        from keyquorum.data.small import cipher, defaults
+        from keyquorum.secrets import cipher, defaults
 
         name, labels = defaults.DEFAULT_NAME if name is None else name, (classification, export_control)
         made = cipher.AsyncCipher(self._session, key, name, labels, 0, None, cipher.KeyCacheLimit())

@@ -6,8 +6,8 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 
-from keyquorum.cluster.heirs import earlier_identities, leads_to, rivals, steps_of
-from keyquorum.cluster.one_reading import TopicReader, from_one_reading
+from keyquorum.cluster.consistent_reads import TopicReader, from_one_reading
+from keyquorum.cluster.inheritance import earlier_identities, leads_to, rivals, steps_of
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
 from keyquorum.legacy.protocol import skipped_if_older

@@ -9,8 +9,8 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.changes import ClusterChanges
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.file_ids import BodyCheck, may_end_header_id, remember, scan

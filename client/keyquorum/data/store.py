@@ -9,11 +9,11 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from keyquorum.cluster.heirs import is_own, order_deletion, require_own, require_owners_header
+from keyquorum.cluster.inheritance import is_own, order_deletion, require_own, require_owners_header
 from keyquorum.cluster.session import Session
 from keyquorum.data.formats.epochs import require_not_erased, retained_epoch
-from keyquorum.data.listing import DataSetChanges
-from keyquorum.data.meaning import is_trusted, require_listed_key, require_meant
+from keyquorum.data.ledger_changes import DataSetChanges
+from keyquorum.data.name_resolution import is_trusted, require_listed_key, require_meant
 from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum.legacy.protocol import protocol_of, skipped_if_older
@@ -28,7 +28,7 @@ from keyquorum_core.times import LAST_SECOND
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_protos.v1.sealing_pb2 import FindDataRequest
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, parts, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, parts, to_verify
 
 _LISTING_SECONDS: Final = 1800.0  # for calls that list or delete all objects of a data set
 _LOG = logging.getLogger("keyquorum")

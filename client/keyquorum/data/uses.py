@@ -11,7 +11,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 _NAMED: Final = 8
 _LOG = logging.getLogger("keyquorum")

@@ -10,7 +10,7 @@
 - ``wait_reasons``: logs what a job or a submit waits for
 - ``cancelling``: makes custodians refuse a cancelled job
 - ``queue``: priorities, and the list of jobs
-- ``apart``: large inputs and software, which the next job can use again
+- ``separate_inputs``: large inputs and software, which the next job can use again
 - ``upload_turns``: lets one of several tasks upload such a part
 - ``arrays``: many jobs from one folder
 - ``transfer``: uploads and downloads that resume
@@ -21,9 +21,6 @@
 - ``folders``: reads a job's folder, and encrypts it
 - ``outcomes``: fetches, verifies and decrypts what a job returns
 - ``packed``: jobs that are packed without a network
-- ``grants``: lets jobs open data sets
-- ``reviews``: requests for grants, and the review of results
-- ``approvals``: asks named people to approve releases, and gives approvals
-- ``services``: long-running services with sealed secrets and data
-- ``teams``: who may act for an owner
+- ``commands``: the commands
+- ``executor``: calls of Python functions on a worker, and the executor
 """

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum_core.changes.owners import JobCancellation

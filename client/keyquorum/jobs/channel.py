@@ -22,7 +22,7 @@ from keyquorum_core.times import duration, moment
 from keyquorum_protos.v1.channels_pb2 import ChannelData
 from keyquorum_protos.v1.channels_pb2_grpc import ChannelsStub
 from keyquorum_runtime.caller.channel import HANDSHAKE_SECONDS, Channel, Stream
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 
 _OPEN_CHANNELS_SECONDS = 366 * 86400.0  # a connection is closed after its last channel
 

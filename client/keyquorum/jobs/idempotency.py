@@ -17,7 +17,7 @@ from typing import Final
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
-from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.jobs.folders.digests import digests_of
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.settings import JobSettings
@@ -25,12 +25,12 @@ from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.queue import too_old
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.members import write_given
+from keyquorum_core.encoding.record_fields import write_given
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import hint, parts, to_verify
+from keyquorum_runtime.rpc.unverified import hint, parts, to_verify
 
 MAX_KEY: Final = 1024
 """Characters."""

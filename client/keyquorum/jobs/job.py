@@ -14,8 +14,8 @@ from keyquorum_core.job.job_name import open_name
 from keyquorum_core.job.manifest import Manifest, job_id
 from keyquorum_core.release.key_request import open_owned
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, shown, to_verify
 
 ARRAY_INDEX = "KEYQUORUM_ARRAY_INDEX"
 FINAL_STATES = frozenset({"completed", "failed", "cancelled", "expired"})

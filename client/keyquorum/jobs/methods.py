@@ -14,23 +14,20 @@ from pathlib import Path
 from typing import Any
 
 from keyquorum.cluster.arguments import Duration, JobId, Time, command, job_id_of, seconds, unix_time, words, wrong
-from keyquorum.cluster.asking import gather
+from keyquorum.cluster.closing import opens
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.cluster.heirs import order_deletion
+from keyquorum.cluster.inheritance import order_deletion
+from keyquorum.cluster.key_release import gather
 from keyquorum.cluster.keys import UNCONFIRMED, KeyRecord, MadeFor
-from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import ClusterChangedError, Session
-from keyquorum.data.sealed.opening import open_header
-from keyquorum.jobs.apart import Apart, forget_parts
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.jobs.arrays import ArrayFolder, indexes_of, submit_all
 from keyquorum.jobs.cancelling import cancel_job
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum.jobs.folders.settings import CONTENTS, JobSettings
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.idempotency import Idempotency, check_key, content_of, files_digest
 from keyquorum.jobs.job import ARRAY_INDEX, Job, JobEvent, in_words, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
@@ -52,12 +49,15 @@ from keyquorum.jobs.packed import packing as packed
 from keyquorum.jobs.privacy import choose_form
 from keyquorum.jobs.private_parts import PrivateParts
 from keyquorum.jobs.queue import list_jobs, priority_of, require_retained
+from keyquorum.jobs.separate_inputs import Apart, forget_parts
 from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, key_for_team, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.wait_reasons import log_reasons, logged_waits, reason_of
 from keyquorum.jobs.watching import events_of
 from keyquorum.legacy.protocol import protocol_of
+from keyquorum.sharing.grants.methods import GrantMethods
+from keyquorum.sharing.grants.named_data import resolve
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.deletion import JOB
@@ -72,7 +72,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import job_request, peek_request, sign_key_request
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, part, shown, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, part, shown, to_verify
 from keyquorum_runtime.tracing import ROOT, Span
 
 _LOG = logging.getLogger("keyquorum")

@@ -16,7 +16,7 @@ from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import ignored
+from keyquorum_runtime.rpc.unverified import ignored
 
 T = TypeVar("T")
 _NOT_NEWEST = "its epoch was not confirmed as the newest"

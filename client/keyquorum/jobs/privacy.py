@@ -12,7 +12,7 @@ from dataclasses import replace
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum.jobs.folders.settings import JobSettings
-from keyquorum.jobs.grants.code_grants import grant_that_names_code
+from keyquorum.sharing.grants.code_grants import grant_that_names_code
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.facts import EVERY_CLASSIFICATION

@@ -13,7 +13,7 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, parts, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, parts, to_verify
 
 _PAGE = 1000
 _MOST_SEARCHED = 100_000  # a coordinator could list jobs without end

@@ -42,7 +42,7 @@ from keyquorum_core.job.bundle import bundle_size
 from keyquorum_core.job.manifest import Manifest, Subject
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.atomic import replace_file
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 APART_BYTES = 32 << 20  # fewer bytes are sent faster than they are looked up
 _NOTES: Final = "uploads"

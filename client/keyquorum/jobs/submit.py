@@ -13,19 +13,19 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.asking import CLOCK_SKEW
 from keyquorum.cluster.connection import ClientConnection
+from keyquorum.cluster.key_release import CLOCK_SKEW
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.cluster.session import Session
-from keyquorum.data.sealed.opening import sealing_key_of
+from keyquorum.data.sealed.key_release import sealing_key_of
 from keyquorum.data.sealed.sealing import describe
-from keyquorum.jobs.apart import Apart
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
+from keyquorum.jobs.separate_inputs import Apart
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
@@ -52,7 +52,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.times import between, moment
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.rpc.claimed import UnverifiedValue
+from keyquorum_runtime.rpc.unverified import UnverifiedValue
 
 DEFAULT_WINDOW = 24 * 3600
 _MOST_ENCLOSED = 1 << 20

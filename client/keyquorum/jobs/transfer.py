@@ -22,8 +22,8 @@ from keyquorum.cluster.progress import WAITING, Progress, ProgressCallback, Stag
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.transfer import ArtifactTransfer, Pieces
-from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import Backoff
+from keyquorum_runtime.rpc.unverified import hint
 
 PATIENCE_SECONDS = 120.0  # how long to try without getting further, even if the job's time window has ended
 STALL_SECONDS = 120.0  # a store may compute the digest of a large upload before it answers

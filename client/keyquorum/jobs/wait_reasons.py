@@ -10,7 +10,7 @@ from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import WAITING, Progress, ProgressCallback
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import shown
+from keyquorum_runtime.rpc.unverified import shown
 
 _LOG = logging.getLogger("keyquorum")
 FIRST_SECONDS = 10.0

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from keyquorum.admin.operators.outcomes import NewEpoch, Outcomes
+from keyquorum.admin.keys.outcomes import NewEpoch, Outcomes
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, ignored
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, ignored
 
 
 class OlderNewEpoch(NewEpoch):

@@ -5,55 +5,58 @@ from typing import Final
 MODULES: Final = {
     "keyquorum._operator_methods": "keyquorum.cluster.session",
     "keyquorum.arguments": "keyquorum.cluster.arguments",
-    "keyquorum.audit": "keyquorum.admin.audit",
-    "keyquorum.cli.attest": "keyquorum.cli.hardware.attest",
-    "keyquorum.cli.audit": "keyquorum.cli.auditors.audit",
-    "keyquorum.cli.ceremony": "keyquorum.cli.operators.ceremony",
-    "keyquorum.cli.cluster": "keyquorum.cli.operators.cluster",
-    "keyquorum.cli.cluster_plan": "keyquorum.cli.operators.cluster_plan",
-    "keyquorum.cli.collateral": "keyquorum.cli.operators.collateral",
-    "keyquorum.cli.console": "keyquorum.cli.owners.console",
-    "keyquorum.cli.data": "keyquorum.cli.owners.data",
-    "keyquorum.cli.data_notices": "keyquorum.cli.owners.data_notices",
-    "keyquorum.cli.data_store": "keyquorum.cli.owners.data_store",
-    "keyquorum.cli.drill": "keyquorum.cli.operators.drill",
-    "keyquorum.cli.enrol": "keyquorum.cli.hardware.enrol",
-    "keyquorum.cli.grant": "keyquorum.cli.owners.grant",
-    "keyquorum.cli.identity": "keyquorum.cli.owners.identity",
-    "keyquorum.cli.inbox": "keyquorum.cli.operators.inbox",
-    "keyquorum.cli.job": "keyquorum.cli.owners.job",
-    "keyquorum.cli.job_packed": "keyquorum.cli.owners.job_packed",
-    "keyquorum.cli.key": "keyquorum.cli.operators.key",
-    "keyquorum.cli.ledger": "keyquorum.cli.auditors.ledger",
-    "keyquorum.cli.measure": "keyquorum.cli.hardware.measure",
-    "keyquorum.cli.operator": "keyquorum.cli.operators.bulletin",
-    "keyquorum.cli.policy": "keyquorum.cli.operators.policy",
-    "keyquorum.cli.prepare": "keyquorum.cli.owners.prepare",
-    "keyquorum.cli.quorum": "keyquorum.cli.operators.quorum",
-    "keyquorum.cli.renew": "keyquorum.cli.operators.renew",
-    "keyquorum.cli.revoke": "keyquorum.cli.operators.revoke",
-    "keyquorum.cli.roster": "keyquorum.cli.operators.roster",
-    "keyquorum.cli.roster_change": "keyquorum.cli.operators.roster_change",
-    "keyquorum.cli.seal": "keyquorum.cli.owners.seal",
-    "keyquorum.cli.service": "keyquorum.cli.owners.service",
+    "keyquorum.audit": "keyquorum.addons.audit",
+    "keyquorum.cli.attest": "keyquorum.admin.hardware.commands.attest",
+    "keyquorum.cli.audit": "keyquorum.addons.audit.commands.audit",
+    "keyquorum.cli.ceremony": "keyquorum.admin.keys.commands.ceremony",
+    "keyquorum.cli.cluster": "keyquorum.admin.status.commands.status",
+    "keyquorum.cli.cluster_plan": "keyquorum.admin.proposals.commands.plan",
+    "keyquorum.cli.collateral": "keyquorum.addons.collateral.commands",
+    "keyquorum.cli.console": "keyquorum.addons.console.commands",
+    "keyquorum.cli.data": "keyquorum.data.commands.files",
+    "keyquorum.cli.data_notices": "keyquorum.data.commands.notices",
+    "keyquorum.cli.data_store": "keyquorum.data.commands.store",
+    "keyquorum.cli.drill": "keyquorum.admin.drills.commands",
+    "keyquorum.cli.enrol": "keyquorum.admin.hardware.commands.enrol",
+    "keyquorum.cli.grant": "keyquorum.sharing.commands.grant",
+    "keyquorum.cli.identity": "keyquorum.cluster.commands",
+    "keyquorum.cli.inbox": "keyquorum.admin.proposals.commands.inbox",
+    "keyquorum.cli.job": "keyquorum.jobs.commands.job",
+    "keyquorum.cli.job_packed": "keyquorum.jobs.commands.packed",
+    "keyquorum.cli.key": "keyquorum.admin.keys.commands.key",
+    "keyquorum.cli.ledger": "keyquorum.addons.audit.commands.ledger",
+    "keyquorum.cli.measure": "keyquorum.admin.hardware.commands.measure",
+    "keyquorum.cli.operator": "keyquorum.admin.documents.commands.bulletin",
+    "keyquorum.cli.policy": "keyquorum.admin.policies.commands",
+    "keyquorum.cli.prepare": "keyquorum.addons.prepare.commands",
+    "keyquorum.cli.quorum": "keyquorum.admin.rosters.commands.quorum",
+    "keyquorum.cli.renew": "keyquorum.admin.rosters.commands.rekey",
+    "keyquorum.cli.revoke": "keyquorum.admin.revocations.commands.revoke",
+    "keyquorum.cli.roster": "keyquorum.admin.rosters.commands.roster",
+    "keyquorum.cli.roster_change": "keyquorum.admin.rosters.commands.change",
+    "keyquorum.cli.seal": "keyquorum.data.commands.seal",
+    "keyquorum.cli.service": "keyquorum.services.commands.service",
+    "keyquorum.cli.ui.auditor": "keyquorum.addons.audit.commands.options",
+    "keyquorum.cli.ui.cluster": "keyquorum.admin.status.commands.view",
     "keyquorum.cli.ui.durations": "keyquorum_runtime.terminal.durations",
-    "keyquorum.cli.witness": "keyquorum.cli.auditors.witness",
-    "keyquorum.cli.worker": "keyquorum.cli.owners.worker",
-    "keyquorum.collateral": "keyquorum.admin.collateral",
+    "keyquorum.cli.witness": "keyquorum.addons.audit.commands.witness",
+    "keyquorum.cli.worker": "keyquorum.jobs.commands.worker",
+    "keyquorum.collateral": "keyquorum.addons.collateral",
     "keyquorum.connection": "keyquorum.cluster.connection",
-    "keyquorum.data.sealed.grants": "keyquorum.jobs.grants.named_data",
-    "keyquorum.data.sealed.methods": "keyquorum.jobs.grants.methods",
+    "keyquorum.console": "keyquorum.addons.console",
+    "keyquorum.data.sealed.grants": "keyquorum.sharing.grants.named_data",
+    "keyquorum.data.sealed.methods": "keyquorum.sharing.grants.methods",
+    "keyquorum.data.sealed.opening": "keyquorum.data.sealed.key_release",
     "keyquorum.data.sealed.packed": "keyquorum.jobs.packed.packing",
     "keyquorum.data.sealed.sections": "keyquorum.jobs.packed.sections",
-    "keyquorum.data.services": "keyquorum.jobs.services",
+    "keyquorum.data.services": "keyquorum.services",
     "keyquorum.files": "keyquorum.cluster.files",
-    "keyquorum.functions.program": "keyquorum.calls.program",
-    "keyquorum.functions.values": "keyquorum.calls.values",
-    "keyquorum.inbox.decisions": "keyquorum.admin.inbox.decisions",
-    "keyquorum.inbox.declaration": "keyquorum.admin.inbox.declaration",
-    "keyquorum.inbox.items": "keyquorum.admin.inbox.items",
-    "keyquorum.inbox.joining": "keyquorum.admin.inbox.joining",
-    "keyquorum.inbox.planning": "keyquorum.admin.inbox.planning",
+    "keyquorum.functions": "keyquorum.jobs.executor",
+    "keyquorum.inbox.decisions": "keyquorum.admin.proposals.inbox",
+    "keyquorum.inbox.declaration": "keyquorum.admin.proposals.declaration",
+    "keyquorum.inbox.items": "keyquorum.admin.proposals.items",
+    "keyquorum.inbox.joining": "keyquorum.admin.proposals.joining",
+    "keyquorum.inbox.planning": "keyquorum.admin.proposals.planning",
     "keyquorum.jobs.attachments": "keyquorum.jobs.folders.attachments",
     "keyquorum.jobs.bundling": "keyquorum.jobs.folders.bundling",
     "keyquorum.jobs.folder": "keyquorum.jobs.folders.folder",
@@ -66,73 +69,135 @@ MODULES: Final = {
     "keyquorum.jobs.telemetry": "keyquorum.jobs.outcomes.telemetry",
     "keyquorum.jobs.verify": "keyquorum.jobs.outcomes.verify",
     "keyquorum.ledger": "keyquorum.cluster.ledger",
-    "keyquorum.opened": "keyquorum.cluster.opened",
-    "keyquorum.operators": "keyquorum.admin.operators",
+    "keyquorum.ledger.decision": "keyquorum.cluster.ledger.commit_check",
+    "keyquorum.opened": "keyquorum.cluster.closing",
+    "keyquorum.operators": "keyquorum.admin",
+    "keyquorum.operators.bulletins": "keyquorum.admin.documents.bulletins",
+    "keyquorum.operators.ceremonies": "keyquorum.admin.keys.ceremonies",
+    "keyquorum.operators.certificates": "keyquorum.admin.rosters.certificates",
+    "keyquorum.operators.dependents": "keyquorum.admin.keys.dependents",
+    "keyquorum.operators.drill_page": "keyquorum.admin.drills.drill_page",
+    "keyquorum.operators.drills": "keyquorum.admin.drills.running",
     "keyquorum.operators.keys": "keyquorum.cluster.keys",
-    "keyquorum.policy_sets": "keyquorum.admin.policy_sets",
+    "keyquorum.operators.orders": "keyquorum.admin.keys.orders",
+    "keyquorum.operators.policies": "keyquorum.admin.policies.sources",
+    "keyquorum.operators.reference_values": "keyquorum.admin.hardware.reference_values",
+    "keyquorum.operators.revocations": "keyquorum.admin.revocations.lists",
+    "keyquorum.operators.roster_review": "keyquorum.admin.rosters.review",
+    "keyquorum.operators.rosters": "keyquorum.admin.rosters.editing",
+    "keyquorum.policy_sets": "keyquorum.admin.policies.sets",
+    "keyquorum.prepare.aggregates": "keyquorum.addons.prepare.aggregates",
+    "keyquorum.prepare.api": "keyquorum.addons.prepare.api",
+    "keyquorum.prepare.budget": "keyquorum.addons.prepare.budget",
+    "keyquorum.prepare.extra": "keyquorum.addons.prepare.extra",
+    "keyquorum.prepare.input_settings": "keyquorum.addons.prepare.input_settings",
+    "keyquorum.prepare.mapping": "keyquorum.addons.prepare.mapping",
+    "keyquorum.prepare.pipeline": "keyquorum.addons.prepare.pipeline",
+    "keyquorum.prepare.reading": "keyquorum.addons.prepare.reading",
+    "keyquorum.prepare.reversal": "keyquorum.addons.prepare.reversal",
+    "keyquorum.prepare.running": "keyquorum.addons.prepare.running",
+    "keyquorum.prepare.transforms": "keyquorum.addons.prepare.transforms",
+    "keyquorum.prepare.writing": "keyquorum.addons.prepare.writing",
     "keyquorum.profile": "keyquorum.cluster.profile",
     "keyquorum.progress": "keyquorum.cluster.progress",
-    "keyquorum.renewal": "keyquorum.admin.renewal",
+    "keyquorum.renewal": "keyquorum.admin.rosters.rekeying",
     "keyquorum.status": "keyquorum.admin.status",
+    "keyquorum.status.verified": "keyquorum.admin.status.verified_epochs",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
-    "keyquorum.admin.audit.events": {
-        "Event": "keyquorum.admin.audit.events:MonitorEvent",
-        "Kind": "keyquorum.admin.audit.events:EventKind",
+    "keyquorum.addons.audit.events": {
+        "Event": "keyquorum.addons.audit.events:MonitorEvent",
+        "Kind": "keyquorum.addons.audit.events:EventKind",
     },
-    "keyquorum.admin.audit.facts": {
-        "Facts": "keyquorum.admin.audit.facts:AuditFacts",
-        "Row": "keyquorum.admin.audit.facts:EntryRow",
+    "keyquorum.addons.audit.facts": {
+        "Facts": "keyquorum.addons.audit.facts:AuditFacts",
+        "Row": "keyquorum.addons.audit.facts:EntryRow",
     },
-    "keyquorum.admin.audit.page": {
-        "Listing": "keyquorum.admin.audit.page:EntryTable",
+    "keyquorum.addons.audit.page": {
+        "Listing": "keyquorum.addons.audit.page:EntryTable",
         "STYLE": "keyquorum.admin.report_pages:STYLE",
-        "Scope": "keyquorum.admin.audit.page:ReportScope",
+        "Scope": "keyquorum.addons.audit.page:ReportScope",
         "table": "keyquorum.admin.report_pages:table",
         "time_of": "keyquorum.admin.report_pages:time_of",
     },
-    "keyquorum.admin.audit.report": {
-        "Report": "keyquorum.admin.audit.report:AuditReport",
+    "keyquorum.addons.audit.report": {
+        "Report": "keyquorum.addons.audit.report:AuditReport",
     },
-    "keyquorum.admin.audit.summary": {
-        "Summary": "keyquorum.admin.audit.summary:AuditSummary",
+    "keyquorum.addons.audit.summary": {
+        "Summary": "keyquorum.addons.audit.summary:AuditSummary",
     },
-    "keyquorum.admin.collateral.folder": {
-        "Folder": "keyquorum.admin.collateral.folder:CollateralFolder",
+    "keyquorum.addons.collateral.folder": {
+        "Folder": "keyquorum.addons.collateral.folder:CollateralFolder",
     },
-    "keyquorum.admin.collateral.refresh": {
-        "Round": "keyquorum.admin.collateral.refresh:RefreshRound",
+    "keyquorum.addons.collateral.refresh": {
+        "Round": "keyquorum.addons.collateral.refresh:RefreshRound",
     },
-    "keyquorum.admin.inbox.items": {
-        "Tray": "keyquorum.admin.inbox.items:OperatorView",
+    "keyquorum.addons.console.caller": {
+        "Caller": "keyquorum.addons.console.caller:ConsoleUser",
     },
-    "keyquorum.admin.operators.ceremonies": {
-        "Ceremonies": "keyquorum.admin.operators.ceremonies:CeremonyClient",
+    "keyquorum.addons.console.followed_jobs": {
+        "Followed": "keyquorum.addons.console.followed_jobs:FollowedJob",
+        "Following": "keyquorum.addons.console.followed_jobs:FollowedJobs",
     },
-    "keyquorum.admin.operators.drills": {
-        "Drills": "keyquorum.admin.operators.drills:DrillClient",
-        "Finished": "keyquorum.admin.operators.drills:FinishedDrill",
+    "keyquorum.addons.console.guard": {
+        "Guard": "keyquorum.addons.console.guard:ConsoleGuard",
     },
-    "keyquorum.admin.operators.policies": {
-        "Source": "keyquorum.admin.operators.policies:PolicySource",
+    "keyquorum.addons.console.views": {
+        "Views": "keyquorum.addons.console.views:ConsolePages",
     },
-    "keyquorum.admin.operators.revocations": {
-        "Held": "keyquorum.admin.operators.revocations:HeldRevocations",
+    "keyquorum.addons.prepare.mapping": {
+        "MappingHeader": "keyquorum.data.formats.mapping_header:MappingHeader",
+        "MappingWriter": "keyquorum.addons.prepare.mapping_writer:MappingWriter",
+        "read_header": "keyquorum.data.formats.mapping_header:read_header",
     },
-    "keyquorum.admin.operators.roster_review": {
-        "certificate_facts": "keyquorum_runtime.joining.differences:certificate_facts",
-        "changes": "keyquorum_runtime.joining.differences:changes",
+    "keyquorum.addons.prepare.pipeline": {
+        "KeySettings": "keyquorum.addons.prepare.pipeline:PipelineKeySettings",
     },
-    "keyquorum.admin.operators.rosters": {
+    "keyquorum.addons.prepare.reading.grid": {
+        "Block": "keyquorum.addons.prepare.reading.grid:RowBlock",
+    },
+    "keyquorum.addons.prepare.reading.table": {
+        "Request": "keyquorum.addons.prepare.reading.table:ColumnRequest",
+    },
+    "keyquorum.addons.prepare.reading.unpacking": {
+        "Allowance": "keyquorum.addons.prepare.reading.unpacking:UnpackingLimit",
+    },
+    "keyquorum.addons.prepare.running": {
+        "Prepared": "keyquorum.addons.prepare.result:PreparedData",
+    },
+    "keyquorum.addons.prepare.writing": {
+        "Sink": "keyquorum.addons.prepare.writing:BatchSink",
+    },
+    "keyquorum.admin.drills.running": {
+        "Drills": "keyquorum.admin.drills.running:DrillClient",
+        "Finished": "keyquorum.admin.drills.running:FinishedDrill",
+    },
+    "keyquorum.admin.keys.ceremonies": {
+        "Ceremonies": "keyquorum.admin.keys.ceremonies:CeremonyClient",
+    },
+    "keyquorum.admin.policies.sources": {
+        "Source": "keyquorum.admin.policies.sources:PolicySource",
+    },
+    "keyquorum.admin.proposals.items": {
+        "Tray": "keyquorum.admin.proposals.items:OperatorView",
+    },
+    "keyquorum.admin.revocations.lists": {
+        "Held": "keyquorum.admin.revocations.lists:HeldRevocations",
+    },
+    "keyquorum.admin.rosters.editing": {
         "follow_profile": "keyquorum.cluster.profile:follow_profile",
         "operators_file": "keyquorum_core.operators.roster:operators_file",
         "pins_of": "keyquorum.cluster.profile:pins_of",
     },
-    "keyquorum.admin.renewal": {
-        "Change": "keyquorum.admin.renewal:RekeyChange",
+    "keyquorum.admin.rosters.rekeying": {
+        "Change": "keyquorum.admin.rosters.rekeying:RekeyChange",
+    },
+    "keyquorum.admin.rosters.review": {
+        "certificate_facts": "keyquorum_runtime.joining.differences:certificate_facts",
+        "changes": "keyquorum_runtime.joining.differences:changes",
     },
     "keyquorum.admin.status.findings": {
-        "Finding": "keyquorum_runtime.outlook.findings:Finding",
+        "Finding": "keyquorum_runtime.readiness.findings:Finding",
     },
     "keyquorum.admin.status.health": {
         "Drill": "keyquorum.admin.status.health:DrillHistory",
@@ -141,14 +206,17 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum.cluster.arguments": {
         "UNITS": "keyquorum_core.times:UNITS",
     },
+    "keyquorum.cluster.closing": {
+        "Opened": "keyquorum.cluster.closing:ClosingCoroutine",
+    },
     "keyquorum.cluster.connection": {
         "Connection": "keyquorum.cluster.connection:ClientConnection",
     },
     "keyquorum.cluster.files.outputs": {
         "Outputs": "keyquorum.cluster.files.outputs:PendingFiles",
     },
-    "keyquorum.cluster.ledger.decision": {
-        "Decision": "keyquorum.cluster.ledger.decision:CommitStatus",
+    "keyquorum.cluster.ledger.commit_check": {
+        "Decision": "keyquorum.cluster.ledger.commit_check:CommitStatus",
     },
     "keyquorum.cluster.ledger.proving": {
         "LoggedLeaf": "keyquorum.cluster.ledger.proving:LoggedEntry",
@@ -156,24 +224,8 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum.cluster.ledger.verification": {
         "Verified": "keyquorum.cluster.ledger.verification:VerifiedLog",
     },
-    "keyquorum.cluster.opened": {
-        "Opened": "keyquorum.cluster.opened:ClosingCoroutine",
-    },
     "keyquorum.cluster.session": {
         "ClusterClient": "keyquorum.aio:AsyncClient",
-    },
-    "keyquorum.console.caller": {
-        "Caller": "keyquorum.console.caller:ConsoleUser",
-    },
-    "keyquorum.console.followed_jobs": {
-        "Followed": "keyquorum.console.followed_jobs:FollowedJob",
-        "Following": "keyquorum.console.followed_jobs:FollowedJobs",
-    },
-    "keyquorum.console.guard": {
-        "Guard": "keyquorum.console.guard:ConsoleGuard",
-    },
-    "keyquorum.console.views": {
-        "Views": "keyquorum.console.views:ConsolePages",
     },
     "keyquorum.data.encryption": {
         "in_thread": "keyquorum.data.formats.threads:in_thread",
@@ -198,36 +250,13 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "FolderFile": "keyquorum.jobs.folders.attachments.file:FolderFile",
         "JobSettings": "keyquorum.jobs.folders.settings:JobSettings",
     },
-    "keyquorum.jobs.grants.methods": {
-        "SealingClient": "keyquorum.aio:AsyncClient",
+    "keyquorum.jobs.submit": {
+        "gather": "keyquorum.cluster.key_release:gather",
     },
-    "keyquorum.jobs.services.methods": {
+    "keyquorum.services.methods": {
         "ServiceClient": "keyquorum.aio:AsyncClient",
     },
-    "keyquorum.jobs.submit": {
-        "gather": "keyquorum.cluster.asking:gather",
-    },
-    "keyquorum.prepare.mapping": {
-        "MappingHeader": "keyquorum.data.formats.mapping_header:MappingHeader",
-        "MappingWriter": "keyquorum.prepare.mapping_writer:MappingWriter",
-        "read_header": "keyquorum.data.formats.mapping_header:read_header",
-    },
-    "keyquorum.prepare.pipeline": {
-        "KeySettings": "keyquorum.prepare.pipeline:PipelineKeySettings",
-    },
-    "keyquorum.prepare.reading.grid": {
-        "Block": "keyquorum.prepare.reading.grid:RowBlock",
-    },
-    "keyquorum.prepare.reading.table": {
-        "Request": "keyquorum.prepare.reading.table:ColumnRequest",
-    },
-    "keyquorum.prepare.reading.unpacking": {
-        "Allowance": "keyquorum.prepare.reading.unpacking:UnpackingLimit",
-    },
-    "keyquorum.prepare.running": {
-        "Prepared": "keyquorum.prepare.result:PreparedData",
-    },
-    "keyquorum.prepare.writing": {
-        "Sink": "keyquorum.prepare.writing:BatchSink",
+    "keyquorum.sharing.grants.methods": {
+        "SealingClient": "keyquorum.aio:AsyncClient",
     },
 }

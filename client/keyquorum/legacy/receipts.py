@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from keyquorum.cluster.report import CommandReport
+from keyquorum.cluster.change_outcomes import CommandReport
 from keyquorum.cluster.session import Session
 from keyquorum.data.notices import NoticeClient
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -19,7 +19,7 @@ from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 
 
 class OlderNoticeClient(NoticeClient):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from keyquorum.admin.operators.revocations import (
+from keyquorum.admin.revocations.lists import (
     HeldRevocations,
     RevocationLists,
     document_in,
@@ -14,7 +14,7 @@ from keyquorum.admin.operators.revocations import (
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.bulletin import check_cluster_id
 from keyquorum_protos.v1.coordinator_pb2 import AcceptRevocationsRequest
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 
 class OlderRevocationLists(RevocationLists):

@@ -8,8 +8,8 @@ from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
 from keyquorum.cluster.ledger.data_uses import EpochUse
-from keyquorum.data.small.cipher import AsyncCipher, Item, WrappedKey, new_key
-from keyquorum.data.small.epochs import CipherState
+from keyquorum.secrets.cipher import AsyncCipher, Item, WrappedKey, new_key
+from keyquorum.secrets.epochs import CipherState
 from keyquorum_core.errors import KeyquorumError
 
 _T = TypeVar("_T")

@@ -17,9 +17,9 @@ from weakref import WeakSet, WeakValueDictionary
 from keyquorum.cluster.arguments import Duration, seconds, wrong
 from keyquorum.cluster.ledger.data_uses import EpochUse, find_slot_uses
 from keyquorum.cluster.session import Session
-from keyquorum.data.small.batching import Batcher, Outcomes
-from keyquorum.data.small.epochs import CipherState
-from keyquorum.data.small.source import Seen, SlotKeySource
+from keyquorum.secrets.batching import Batcher, Outcomes
+from keyquorum.secrets.epochs import CipherState
+from keyquorum.secrets.slot_keys import Seen, SlotKeySource
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.release.ciphertext import HEADER_BYTES, NONCE_BYTES, OVERHEAD, Header, SlotKey, check_sizes

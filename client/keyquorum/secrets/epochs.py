@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.changes import ClusterChanges, still_waits
-from keyquorum.cluster.heirs import earlier_by_chain
 from keyquorum.cluster.held_epochs import all_epochs
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
+from keyquorum.cluster.inheritance import earlier_by_chain
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.notices import notice_report, notify
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import StatedChange
+from keyquorum_core.changes.derived_entries import revoked
 from keyquorum_core.changes.owners import cipher_topic, kept, releasing
-from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity

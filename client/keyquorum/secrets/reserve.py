@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.release.reserve_copy import ENTRY
 from keyquorum_core.release.slots import MAX_SLOTS, SlotScope
-from keyquorum_core.release.stock_copy import ENTRY
 
 Entry = tuple[bytes, bytes]
 """A ticket, and the key check of its slot."""

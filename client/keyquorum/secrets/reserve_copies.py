@@ -13,13 +13,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from keyquorum.cluster.session import Session
-from keyquorum.data.small.stock import Entry, SlotReserve
+from keyquorum.secrets.reserve import Entry, SlotReserve
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.release.reserve_copy import open_reserve, sign_reserve, spare_digest
 from keyquorum_core.release.slots import SlotScope
-from keyquorum_core.release.stock_copy import open_reserve, sign_reserve, spare_digest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 _LOG: Final = logging.getLogger("keyquorum")
 _CLAIM_ATTEMPTS: Final = 20

@@ -8,7 +8,7 @@ from keyquorum.cluster.session import Session
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.release.slots import MAX_SLOTS
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 SMALL_STOCK: Final = 32
 _RESERVES_PER_QUOTA: Final = 100

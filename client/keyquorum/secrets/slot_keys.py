@@ -10,25 +10,25 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
-from keyquorum.cluster.asking import gather
+from keyquorum.cluster.key_release import gather
 from keyquorum.cluster.keys import KeyRecord, require_not_erased
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request
-from keyquorum.data.small.epochs import SecretEpochs
-from keyquorum.data.small.stock import Entry, SlotReserve
-from keyquorum.data.small.stock_copies import ReserveCopies
-from keyquorum.data.small.stock_size import SMALL_STOCK, default_size, spare_size
+from keyquorum.secrets.epochs import SecretEpochs
+from keyquorum.secrets.reserve import Entry, SlotReserve
+from keyquorum.secrets.reserve_copies import ReserveCopies
+from keyquorum.secrets.reserve_size import SMALL_STOCK, default_size, spare_size
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.basics import DATA_PURPOSE
+from keyquorum_core.job.shared_fields import DATA_PURPOSE
 from keyquorum_core.release.ciphertext import Header, SlotKey
 from keyquorum_core.release.key_request import KeyRequest, sign_key_request
+from keyquorum_core.release.reserve_copy import reserve_digest
 from keyquorum_core.release.slot_answers import SlotAnswers
 from keyquorum_core.release.slots import SLOT_BYTES, SlotScope, most_slots, new_slots
-from keyquorum_core.release.stock_copy import reserve_digest
 
 _FIRST_PAUSE: Final = 5.0
 _LONGEST_PAUSE: Final = 60.0

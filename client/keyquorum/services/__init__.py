@@ -1,11 +1,12 @@
 """Long-running services, which agents run with sealed secrets and data (docs/guides/owner/services.md).
 
 - ``methods``: the client's methods for services
-- ``listing``: lists, updates and revokes them in the ledger
+- ``ledger_changes``: lists, updates and revokes them in the ledger
 - ``record``: a service as its owner sees it
 - ``origin``: remembers the folder from which a service was made
 - ``folder``: reads ``service.toml`` and the files next to it
 - ``wheels``: checks its wheels before an update
 - ``public_file``: what a user without membership needs to verify a service
 - ``forwarding``: gives such a user a local port
+- ``commands``: the commands
 """

@@ -16,8 +16,8 @@ from keyquorum.jobs.folders.settings import WrittenFloat, settings_from
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.basics import ANYWHERE
 from keyquorum_core.job.service import PACKAGES_MOUNT, Service
+from keyquorum_core.job.shared_fields import ANYWHERE
 from keyquorum_runtime.disk.files import read_bytes
 
 SERVICE_FILE: Final = "service.toml"

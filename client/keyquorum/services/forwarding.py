@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, NoReturn
 
 from keyquorum.jobs.channel import AttestedChannel, ChannelDialer, Proven
-from keyquorum.jobs.services.public_file import PublicFile
+from keyquorum.services.public_file import PublicFile
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster

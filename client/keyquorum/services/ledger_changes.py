@@ -9,10 +9,10 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
 
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.changes import Reading
-from keyquorum.cluster.heirs import previous_owners, rivals
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
-from keyquorum.data.listing import DataSetChanges, has_ended, ledger_report, with_entry
+from keyquorum.cluster.inheritance import previous_owners, rivals
+from keyquorum.data.ledger_changes import DataSetChanges, has_ended, ledger_report, with_entry
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended, withdrawn
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic

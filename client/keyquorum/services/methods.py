@@ -15,13 +15,12 @@ from functools import partial
 from pathlib import Path
 
 from keyquorum.cluster.arguments import Time, unix_time, wrong
-from keyquorum.cluster.asking import CLOCK_SKEW
-from keyquorum.cluster.heirs import is_own
+from keyquorum.cluster.inheritance import is_own
+from keyquorum.cluster.key_release import CLOCK_SKEW
 from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import ClusterChangedError, Session
-from keyquorum.data.listing import ledger_report, revocation_report
-from keyquorum.data.mailbox import publish_mailbox
+from keyquorum.data.ledger_changes import ledger_report, revocation_report
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.notices import track
 from keyquorum.data.push_pull import push
@@ -31,17 +30,18 @@ from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.regions import Regions
-from keyquorum.jobs.grants.named_data import resolve
-from keyquorum.jobs.grants.transferred import NEEDS_SIGNATURE, NOT_PASSED_ON, suspended_rights
 from keyquorum.jobs.privacy import choose_form
-from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.listing import ServiceListing, ServiceVersion
-from keyquorum.jobs.services.origin import remember_folder
-from keyquorum.jobs.services.public_file import PublicFile
-from keyquorum.jobs.services.record import EARLIER, ServiceRecord
-from keyquorum.jobs.services.wheels import require_installable
 from keyquorum.jobs.submit import KeyToSeal, prepare
 from keyquorum.legacy.receipts import require_receipts
+from keyquorum.services.folder import read_service
+from keyquorum.services.ledger_changes import ServiceListing, ServiceVersion
+from keyquorum.services.origin import remember_folder
+from keyquorum.services.public_file import PublicFile
+from keyquorum.services.record import EARLIER, ServiceRecord
+from keyquorum.services.wheels import require_installable
+from keyquorum.sharing.grants.named_data import resolve
+from keyquorum.sharing.grants.transferred import NEEDS_SIGNATURE, NOT_PASSED_ON, suspended_rights
+from keyquorum.sharing.reviews.mailbox import publish_mailbox
 from keyquorum_core.changes.owners import ListedService
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -70,7 +70,7 @@ from keyquorum_protos.v1.coordinator_pb2 import DescribeClusterRequest
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, parts, shown, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, parts, shown, to_verify
 
 _LOG = logging.getLogger("keyquorum")
 _MAX_REPLICAS = 10_000

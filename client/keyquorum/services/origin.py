@@ -7,8 +7,8 @@ import asyncio
 from keyquorum.cluster.files.known_keys import KnownKeys, Location
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.folders.folder import JobFolder
-from keyquorum.jobs.services.folder import SERVICE_FILE
-from keyquorum.jobs.services.record import ServiceRecord
+from keyquorum.services.folder import SERVICE_FILE
+from keyquorum.services.record import ServiceRecord
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError

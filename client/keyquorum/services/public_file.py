@@ -10,8 +10,8 @@ from keyquorum.jobs.channel import Proven
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.jobs.outcomes.verify import verify_worker
 from keyquorum_core.ceremony.key_policy import MAX_LEASE
-from keyquorum_core.encoding.members import Bool, JsonRecord, binary, integer, text
 from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import Bool, JsonRecord, binary, integer, text
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest, job_id, open_manifest, peek_manifest, subject
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster

@@ -11,21 +11,21 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum.admin.operators.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
+from keyquorum.admin.revocations.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
 from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.changes import ClusterChanges, is_certain, still_waits
 from keyquorum.cluster.files.keyfiles import read_public_keys
-from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.held_epochs import all_epochs
+from keyquorum.cluster.inheritance import steps_of
 from keyquorum.cluster.keys import fetch_keys
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.cluster.session import Session
 from keyquorum.data.uses import some_of
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.agreement import LedgerStatements
+from keyquorum_core.changes.derived_entries import revoked
 from keyquorum_core.changes.owner_value import PATIENCE
-from keyquorum_core.changes.standing import revoked
 from keyquorum_core.changes.transfers import (
     Acceptance,
     CompletedTransfer,
@@ -42,7 +42,7 @@ from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, SHA256_HEX, ch
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.times import LAST_SECOND
-from keyquorum_runtime.rpc.claimed import shown
+from keyquorum_runtime.rpc.unverified import shown
 
 _LOG = logging.getLogger("keyquorum")
 _READINGS: Final = 3

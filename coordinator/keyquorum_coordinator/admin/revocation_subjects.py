@@ -9,10 +9,10 @@ from typing import Any, Final
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import BulletinRow, JobRow
-from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader

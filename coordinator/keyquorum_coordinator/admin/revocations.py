@@ -23,30 +23,30 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.dispatching.quarantine import let_out, withdraw
-from keyquorum_coordinator.jobs.stored import seats
+from keyquorum_coordinator.jobs.stored import ranks as seats
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.contents import unpadded
-from keyquorum_coordinator.ledger.heirs import NameHolders
 from keyquorum_coordinator.ledger.outbox import request_id
-from keyquorum_coordinator.ledger.teams import Teams
+from keyquorum_coordinator.sharing.teams import Teams
+from keyquorum_coordinator.sharing.transfers import NameHolders
 from keyquorum_coordinator.storage.database import BulletinRow, Database, OutboxRow, ReleaseRow
-from keyquorum_coordinator.storage.plain import look_up, within
-from keyquorum_coordinator.storage.rank_tables import RankRow
+from keyquorum_coordinator.storage.plain_sql import look_up, within
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.naming import UnverifiedEvidence
+from keyquorum_core.attestation.unverified_hardware import UnverifiedEvidence
 from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.changes.topics import document_topic
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
 from keyquorum_core.datasets.deletion import Deletion
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.entries.types import JobSubmitted
+from keyquorum_core.entries.types import RevocationEntry as RevocationLeaf
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
-from keyquorum_core.leaves.types import JobSubmitted
-from keyquorum_core.leaves.types import RevocationEntry as RevocationLeaf
 from keyquorum_core.operators.bulletin import (
     CHANGE_TYPE,
     Bulletin,

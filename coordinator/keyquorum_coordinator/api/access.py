@@ -12,14 +12,14 @@ from __future__ import annotations
 from keyquorum_coordinator.jobs.admission import (
     facts_of,
 )
-from keyquorum_coordinator.jobs.stored.moves import not_found
 from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.jobs.stored.row_updates import not_found
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.stored.uploads import WriteRight
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
-from keyquorum_core.job.interim import CHECKPOINT_KINDS
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.release.key_request import KeyRequest

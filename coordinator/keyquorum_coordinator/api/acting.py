@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Final
 
-from keyquorum_coordinator.api.delegates import DelegateAccess
-from keyquorum_coordinator.ledger.heirs import NameHolders
+from keyquorum_coordinator.sharing.delegates import DelegateAccess
+from keyquorum_coordinator.sharing.transfers import NameHolders
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError

@@ -9,13 +9,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from keyquorum_coordinator.api.outlook import DryRunClient
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
+from keyquorum_coordinator.admin.status.dry_runs import DryRunClient
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
-from keyquorum_coordinator.ledger.approval_requests import approval_requests
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.contents import unpadded
+from keyquorum_coordinator.sharing.approval_requests import approval_requests
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers

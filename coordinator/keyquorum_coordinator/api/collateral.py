@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
+from keyquorum_coordinator.sharing.issuer_keys import FetchedKeys
 from keyquorum_coordinator.storage.collateral_table import CollateralRow as Row
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.attestation.formats.collateral_files import NAME, ValidityPeriod

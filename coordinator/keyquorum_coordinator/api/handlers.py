@@ -12,8 +12,9 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum_coordinator import __version__
-from keyquorum_coordinator.api.channels.service import ChannelsService
-from keyquorum_coordinator.api.cluster_status import StatusReporter
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.revocation_subjects import find_subject
+from keyquorum_coordinator.admin.status.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.messages import (
     artifact_message,
@@ -30,33 +31,32 @@ from keyquorum_coordinator.api.messages import (
 from keyquorum_coordinator.api.requests.jobs import JobRequests, Submission
 from keyquorum_coordinator.api.requests.workers import Enclosed, WorkerRequests
 from keyquorum_coordinator.api.worker_messages import machine_from, room_from, worker_messages, worker_page
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.advice import check_classification, try_header
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.custodians.quotas import busy_owners, quota_of
-from keyquorum_coordinator.data.stocks import Reserves
+from keyquorum_coordinator.jobs.channels.service import ChannelsService
 from keyquorum_coordinator.jobs.releasing.evidence import find as find_evidence
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
 from keyquorum_coordinator.jobs.stored.artifacts import PART
-from keyquorum_coordinator.jobs.stored.interim import LogPiece
-from keyquorum_coordinator.jobs.stored.places import locate, place
+from keyquorum_coordinator.jobs.stored.block_artifacts import locate, place
+from keyquorum_coordinator.jobs.stored.live_artifacts import LogPiece
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.uploads import CHUNK, Upload, WriteRight
-from keyquorum_coordinator.jobs.subjects import find_subject
 from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
+from keyquorum_coordinator.secrets.reserves import Reserves
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX, check
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
-from keyquorum_runtime.outlook.calendar import messages
-from keyquorum_runtime.outlook.findings import Finding, state_and_cause
-from keyquorum_runtime.rpc.ahead import ahead
+from keyquorum_runtime.readiness.calendar import messages
+from keyquorum_runtime.readiness.findings import Finding, state_and_cause
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import ANY_ROLE, AuthenticatedPeer, peer_of
 from keyquorum_runtime.rpc.paging import fill_page
+from keyquorum_runtime.rpc.read_ahead import ahead
 
 _ROWS: Final = 64  # read at a time, because one certificate can have megabytes
 _CEREMONIES: Final = 1000

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyProgress
-from keyquorum_coordinator.ceremonies.manager import KeyEpoch, StoredCeremony
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyProgress
+from keyquorum_coordinator.admin.ceremonies.manager import KeyEpoch, StoredCeremony
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRecord
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.outlook.findings import Finding
+from keyquorum_runtime.readiness.findings import Finding
 from keyquorum_runtime.rpc.errors import to_status
 
 

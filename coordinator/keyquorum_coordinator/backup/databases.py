@@ -17,7 +17,7 @@ from keyquorum_coordinator import migrations
 from keyquorum_coordinator.backup.file import DatabaseEntry, Entry, RowEntry
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.ledger.stores.checkpoint_store import CheckpointBase
-from keyquorum_coordinator.ledger.stores.leaf_store import LedgerBase
+from keyquorum_coordinator.ledger.stores.entry_store import LedgerBase
 from keyquorum_coordinator.storage.engine import database_file, lock_key, make_engine, patient, writing
 from keyquorum_coordinator.storage.schema import TABLES
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError

@@ -30,9 +30,9 @@ from keyquorum_coordinator.ledger.setup import check_log_key, verify_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.rebuilding.checks import check_signatures
 from keyquorum_coordinator.storage.engine import make_engine, transaction
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import Tables, Thing
 from keyquorum_coordinator.storage.index.tables import RecordRow
-from keyquorum_coordinator.storage.index.things import Tables, Thing
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
@@ -40,7 +40,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.blocks.layout import BlockLayout, split_digests
 from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, RecordName, StoreRecord
 
-_WITH_OBJECTS: Final = (things.DATA_SET, things.JOB)
+_WITH_OBJECTS: Final = (durable_objects.DATA_SET, durable_objects.JOB)
 
 
 @dataclass(slots=True)
@@ -97,16 +97,18 @@ class _StoreCheck:
 
     def _check_all(self, session: Session) -> None:
         newest = select(RecordRow.kind, RecordRow.id, func.max(RecordRow.number)).group_by(RecordRow.kind, RecordRow.id)
-        in_backup = {Thing(things.KINDS[kind], own_id): number for kind, own_id, number in session.execute(newest)}
+        in_backup = {
+            Thing(durable_objects.KINDS[kind], own_id): number for kind, own_id, number in session.execute(newest)
+        }
         with_objects = self._things_with_objects()  # before the records, because a push writes its record first
-        in_store = {Thing(things.KINDS[name.kind], name.id): name for name in sorted(self._record_names())}
+        in_store = {Thing(durable_objects.KINDS[name.kind], name.id): name for name in sorted(self._record_names())}
         for thing in dict.fromkeys([*in_store, *in_backup]):
             name = in_store.get(thing)
             try:
                 if name is not None and name.number >= in_backup.get(thing, 0):
                     self._check_objects(thing, self._verified_record(thing, name))
                 elif thing.kind in _WITH_OBJECTS:
-                    self._check_objects(thing, things.rows_of(session, thing))
+                    self._check_objects(thing, durable_objects.rows_of(session, thing))
             except KeyquorumError as error:
                 self._note_problem(thing, error.message)
         # A deletion leaves a record too, so objects without any record show that the copy lacks records.
@@ -119,12 +121,16 @@ class _StoreCheck:
 
     def _things_with_objects(self) -> dict[Thing, str]:
         """The data sets and jobs that have a folder in the store, each with the prefix of its blocks or its result."""
-        data_sets = {Thing(things.DATA_SET, digest): f"data/{digest}" for digest in self._objects.folders("data")}
-        return data_sets | {Thing(things.JOB, job): f"jobs/{job}/result" for job in self._objects.folders("jobs")}
+        data_sets = {
+            Thing(durable_objects.DATA_SET, digest): f"data/{digest}" for digest in self._objects.folders("data")
+        }
+        return data_sets | {
+            Thing(durable_objects.JOB, job): f"jobs/{job}/result" for job in self._objects.folders("jobs")
+        }
 
     def _record_names(self) -> Iterator[RecordName]:
         names = map(RecordName.of, self._objects.paths(PREFIX))
-        return (name for name in names if name is not None and name.kind in things.KINDS)
+        return (name for name in names if name is not None and name.kind in durable_objects.KINDS)
 
     def _verified_record(self, thing: Thing, name: RecordName) -> Tables:
         record = StoreRecord.parse(self._read(name.path, MAX_RECORD + 1, "its record"))
@@ -134,10 +140,10 @@ class _StoreCheck:
 
     def _check_objects(self, thing: Thing, tables: Tables) -> None:
         rows: dict[str, Any] = dict(tables)
-        if thing.kind is things.DATA_SET and any(row["complete"] for row in rows.get("data_sets", ())):
+        if thing.kind is durable_objects.DATA_SET and any(row["complete"] for row in rows.get("data_sets", ())):
             self._verified.counts["data_sets"] += 1
             self._check_data_set(DataSetHeader.open(rows["data_sets"][0]["header"]))
-        for artifact in rows.get("artifacts", ()) if thing.kind is things.JOB else ():
+        for artifact in rows.get("artifacts", ()) if thing.kind is durable_objects.JOB else ():
             if artifact["kind"] == "result" and artifact["complete"]:
                 self._verified.counts["results"] += 1
                 parts = [part for part in rows.get("artifact_parts", ()) if part["kind"] == "result"]

@@ -16,11 +16,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from keyquorum_coordinator.admin.drills.identity import DRILL_PUBLIC
 from keyquorum_coordinator.api.certificates import WITHDRAWAL_SECONDS, load_authority, refuse_earlier, refused_before
 from keyquorum_coordinator.board.replicas import certify_replica, withdraw_replicas
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.custodians.roster_reports import keep_report, retained_reports
-from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, ROSTER, Document, read_members

@@ -9,6 +9,13 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
+from keyquorum_coordinator.admin.drills.identity import (
+    DRILL_KEY,
+    DRILL_PUBLIC,
+    encode_drill_key,
+    encode_drill_public,
+    generate_drill_key,
+)
 from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier
 from keyquorum_coordinator.board.store import withdraw_ticket
 from keyquorum_coordinator.config import (
@@ -17,13 +24,6 @@ from keyquorum_coordinator.config import (
     check_names,
     load_config,
     render_config,
-)
-from keyquorum_coordinator.drills.identity import (
-    DRILL_KEY,
-    DRILL_PUBLIC,
-    encode_drill_key,
-    encode_drill_public,
-    generate_drill_key,
 )
 from keyquorum_coordinator.ledger.setup import create_ledger
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, log_origin

@@ -225,7 +225,7 @@ def trust(
     from keyquorum_coordinator.board.store import Board
     from keyquorum_coordinator.config import load_config
     from keyquorum_core.errors import Reason, StateError
-    from keyquorum_core.joining.words import parse_phrase
+    from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 
     with refusals():
         board = Board(load_config(directory))

@@ -222,7 +222,7 @@ def continue_(
     """
     from keyquorum_coordinator import migrations
     from keyquorum_coordinator.config import load_config
-    from keyquorum_coordinator.ledger.restoring.continuing import continue_log
+    from keyquorum_coordinator.ledger.restoring.successor_ledger import continue_log
     from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
     from keyquorum_coordinator.server import lock_folder
     from keyquorum_coordinator.storage.database import Database

@@ -111,8 +111,8 @@ def renew_callers_authority(directory: Directory, as_json: Json = False) -> None
 
 def drill_key(directory: Directory, as_json: Json = False) -> None:
     """Create a drill identity for a coordinator that has none. Restart the coordinator afterwards."""
+    from keyquorum_coordinator.admin.drills.identity import DRILL_PUBLIC, create_drill_key
     from keyquorum_coordinator.config import load_config
-    from keyquorum_coordinator.drills.identity import DRILL_PUBLIC, create_drill_key
 
     with refusals(as_json):
         config = load_config(directory)

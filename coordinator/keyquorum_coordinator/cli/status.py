@@ -15,7 +15,7 @@ from keyquorum_core.release.clocks import TOLERANCE, compared, wrong_clocks
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2_grpc import ClusterStub
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.outlook.findings import Finding
+from keyquorum_runtime.readiness.findings import Finding
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.tls.connections import dns_name, open_channel
 from keyquorum_runtime.tls.expiry import warnings

@@ -2,7 +2,7 @@
 
 - ``advice``: asks what the custodians' policies would refuse
 - ``fanout``: asks all custodians at once, and ends as early as possible
-- ``accepted``: the TLS certificates that custodians may have
+- ``accepted_certificates``: the TLS certificates that custodians may have
 - ``clock``: the coordinator's time, which a quorum can correct
 - ``connection``: one custodian
 - ``release_stream``: one ordered stream of release requests

@@ -19,16 +19,16 @@ from typing import NamedTuple, Protocol, Self
 
 import grpc.aio
 
-from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
+from keyquorum_coordinator.custodians.accepted_certificates import AcceptedCertificates
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.custodians.tunnels import Tunnels
-from keyquorum_core.causes import by_custodian
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.refusal_causes import by_custodian
 from keyquorum_core.release.answers import in_words, next_step
 from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.times import duration

@@ -7,11 +7,11 @@ from typing import Final
 from sqlalchemy import ColumnElement, func, select, true, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import kept_headers
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.data import retained_headers
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -41,7 +41,7 @@ def announce(
     row = session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name))
     if row is None and (row := session.get(DataSetRow, header.digest)) is not None:
         row.name = about.name
-        things.changed(session, things.DATA_SET, row.digest)
+        durable_objects.changed(session, durable_objects.DATA_SET, row.digest)
     _check_same(header, row, session)
     if row is not None and not _is_later(header, row, replaces):
         return _message(row)
@@ -60,10 +60,10 @@ def announce(
             created_at=now,
         )
     elif row.epoch < header.epoch:
-        kept_headers.keep(row, header.epoch, unfinished, session)
+        retained_headers.keep(row, header.epoch, unfinished, session)
     row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
     session.add(row)
-    things.changed(session, things.DATA_SET, row.digest)
+    durable_objects.changed(session, durable_objects.DATA_SET, row.digest)
     return _message(row)
 
 
@@ -178,7 +178,7 @@ def page(owner: str, after: str, session: Session) -> pb.ListDataSetsResponse:
 
 def mark(digest: str, complete: bool, session: Session) -> None:
     session.execute(update(DataSetRow).filter_by(digest=digest).values(complete=complete))
-    things.changed(session, things.DATA_SET, digest)
+    durable_objects.changed(session, durable_objects.DATA_SET, digest)
 
 
 def is_taken(owner: str, name: str, session: Session) -> bool:
@@ -194,11 +194,11 @@ def unname(digest: str, session: Session) -> None:
         row = session.scalar(select(DataSetRow).filter_by(owner=row.owner, name=row.digest))
     for each in reversed(chain):
         session.execute(update(DataSetRow).filter_by(digest=each).values(name=each))
-        things.changed(session, things.DATA_SET, each)
+        durable_objects.changed(session, durable_objects.DATA_SET, each)
 
 
 def forget(digest: str, session: Session) -> None:
-    things.delete_all(session, things.DATA_SET, DataSetRow.digest == digest)
+    durable_objects.delete_all(session, durable_objects.DATA_SET, DataSetRow.digest == digest)
 
 
 def needs_epoch(key_id: str, epoch: int, session: Session) -> bool:

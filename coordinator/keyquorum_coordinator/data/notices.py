@@ -20,7 +20,7 @@ from keyquorum_coordinator.background import SharedComputation
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.catalogue import services_under_epochs, under_epochs
-from keyquorum_coordinator.storage.data_tables import NoticeCursorRow, NoticeRow
+from keyquorum_coordinator.data.tables import NoticeCursorRow, NoticeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.data_notice import MAX_FILES, DataNotice

@@ -9,8 +9,8 @@ from typing import Any
 
 from keyquorum_coordinator.data import uses
 from keyquorum_coordinator.data.notices import NoticeRelay
-from keyquorum_coordinator.data.stocks import Reserves
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
+from keyquorum_coordinator.secrets.reserves import Reserves
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.errors import UnavailableError
 from keyquorum_protos.v1 import data_notices_pb2 as notices_pb

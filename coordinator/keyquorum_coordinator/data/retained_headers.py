@@ -12,10 +12,10 @@ from typing import Final
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.services.tables import ServiceHeaderRow, ServiceRow
 from keyquorum_coordinator.storage.database import CeremonyRow, Database, JobRow, KeyRow
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.job.manifest import Manifest
@@ -145,5 +145,5 @@ def forget(users: Sequence[str], session: Session) -> None:
     """Delete the headers that are kept for these jobs or services."""
     theirs = ServiceHeaderRow.service_id.in_(users)
     for digest in session.scalars(select(ServiceHeaderRow.digest).where(theirs).distinct()).all():
-        things.changed(session, things.DATA_SET, digest)
+        durable_objects.changed(session, durable_objects.DATA_SET, digest)
     session.execute(delete(ServiceHeaderRow).where(theirs))

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from keyquorum_coordinator.admin.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.jobs.admission import facts_of
-from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check, within
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_protos.v1 import sealing_pb2 as pb
@@ -48,7 +48,7 @@ class SealingService(rpc.SealingServicer):
     async def AddGrant(self, request: pb.AddGrantRequest, context: _Context) -> pb.AddGrantResponse:
         check_signer = self._job_requests.withdrawals.check_signer
         grant_id = await self._grants.add(peer_of(context).name, request.grant, check_signer)
-        await self._job_requests.records.save(things.GRANT, grant_id)
+        await self._job_requests.records.save(durable_objects.GRANT, grant_id)
         return pb.AddGrantResponse()
 
     async def ListGrants(self, request: pb.ListGrantsRequest, context: _Context) -> pb.ListGrantsResponse:
@@ -64,5 +64,5 @@ class SealingService(rpc.SealingServicer):
             await self._job_requests.withdrawals.check_signer(owner)
         await self._grants.revoke(caller, grant_id)
         answer = await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request)
-        await self._job_requests.records.save(things.GRANT, grant_id)
+        await self._job_requests.records.save(durable_objects.GRANT, grant_id)
         return answer

@@ -9,17 +9,17 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.blocks import Blocks
-from keyquorum_coordinator.jobs import services
 from keyquorum_coordinator.jobs.admission import facts_of
-from keyquorum_coordinator.jobs.releasing.grants import may_decrypt
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.legacy.header_copies import delete_header_copies
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.services import store
+from keyquorum_coordinator.sharing.grants import may_decrypt
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.changes.delegations import STORE
@@ -92,7 +92,7 @@ class DataStoreService(rpc.DataStoreServicer):
             # A thief of the TLS key could send the header of an old file, which no longer opens.
             await self._check_epoch(header)
         entry = await self._database.write(partial(announce, may_replace=may_replace))
-        await self._records.save(things.DATA_SET, header.digest)
+        await self._records.save(durable_objects.DATA_SET, header.digest)
         if is_replacing:
             with suppress(UnavailableError):  # the rewrap is done; the next one deletes them
                 await delete_header_copies(self._objects, header.digest)
@@ -132,7 +132,7 @@ class DataStoreService(rpc.DataStoreServicer):
         entry = await self._entry(request.name, context)
         # An owner that sees a rewrapped header no longer has the earlier epoch kept.
         header = await asyncio.to_thread(DataSetHeader.open, entry.header)
-        await self._records.save_if_changed(things.DATA_SET, header.digest)
+        await self._records.save_if_changed(durable_objects.DATA_SET, header.digest)
         return entry
 
     async def _entry(self, name: str, context: Context) -> pb.StoredDataSet:
@@ -188,12 +188,12 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await self._own(header.digest, context)
         await blocks.check_complete(bytes.fromhex(header.description.body_sha256))
         await self._database.write(partial(catalogue.mark, header.digest, True))
-        await self._records.save(things.DATA_SET, header.digest)
+        await self._records.save(durable_objects.DATA_SET, header.digest)
         return await self._entry(request.name, context)
 
     async def Remove(self, request: pb.DataSetName, context: Context) -> pb.RemoveDataSetResponse:
         if SHA256_HEX.fullmatch(request.name):  # a removal that is repeated can lack only its record
-            await self._records.save_if_changed(things.DATA_SET, request.name)
+            await self._records.save_if_changed(durable_objects.DATA_SET, request.name)
         blocks = await self._own(request.name, context)
         header = await self._header(peer_of(context).name, blocks.layout.data_set)
         about = header.description
@@ -205,7 +205,7 @@ class DataStoreService(rpc.DataStoreServicer):
         await blocks.remove()
         await delete_header_copies(self._objects, header.digest)
         await self._database.write(partial(catalogue.forget, blocks.layout.data_set))
-        await self._records.save(things.DATA_SET, header.digest)
+        await self._records.save(durable_objects.DATA_SET, header.digest)
         return pb.RemoveDataSetResponse()
 
     async def _header(self, owner: str, name: str) -> DataSetHeader:
@@ -245,8 +245,8 @@ class DataStoreService(rpc.DataStoreServicer):
             is_granted = partial(may_decrypt, peer.name, block.data_set, int(self._clock()))
             owner = None if await self._database.read(is_granted) else peer.name
             return await self._blocks(owner, block.data_set, context)
-        if await self._database.read(partial(services.exists, block.job_id)):
-            job = await self._database.read(partial(services.as_job, block.job_id, peer.name, int(self._clock())))
+        if await self._database.read(partial(store.exists, block.job_id)):
+            job = await self._database.read(partial(store.as_job, block.job_id, peer.name, int(self._clock())))
         else:
             job = await self._jobs.held(block.job_id, peer.name)
         if block.data_set not in facts_of(job).manifest.options.data_sets:

@@ -10,9 +10,9 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import catalogue
+from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
 from keyquorum_coordinator.storage.database import JobRow
-from keyquorum_coordinator.storage.sealing_tables import GrantRow
-from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
 from keyquorum_core.job.manifest import Manifest, lifetime, peek_manifest
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from keyquorum_coordinator.jobs.stored.leaves import decision_of, submission_entry
+from keyquorum_coordinator.jobs.stored.ledger_entries import decision_of, submission_entry
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
@@ -19,10 +19,10 @@ from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.cache import Cache
 from keyquorum_core.crypto.signing import PublicIdentity, peek_payload
+from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.job.manifest import Manifest, ResultStatement, peek_manifest
-from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy import facts as policy_facts
 from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.release.clocks import compared

@@ -1,9 +1,9 @@
 """Decides with the coordinator's own policies whether a job may be submitted (docs/spec/policy.md).
 
 A denial here saves owners and custodians work. An approval gives no rights, because each custodian decides for itself.
-The rules are in :class:`~keyquorum_core.policy.seat.PolicyDecisionPoint`. This module loads the policy bundle and the
-lists from files ``KIND.json`` in the bulletins folder, and checks for changes at every submission. They must be signed
-by the policy signers that the configuration names.
+The rules are in :class:`~keyquorum_core.policy.decision_point.PolicyDecisionPoint`. This module loads the policy bundle
+and the lists from files ``KIND.json`` in the bulletins folder, and checks for changes at every submission. They must be
+signed by the policy signers that the configuration names.
 
 The database keeps the latest accepted document of each kind. A restart, a deleted file or another replica therefore
 can't bring an older document back. If a file is refused, the last accepted document stays in force.
@@ -23,7 +23,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.storage.database import BulletinRow, Database
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import (
@@ -38,18 +38,18 @@ from keyquorum_core.operators.bulletin import (
 from keyquorum_core.operators.roster import parse_operators, peek_roster
 from keyquorum_core.policy.advice import named_classifications
 from keyquorum_core.policy.bundle import EXPORT, POLICY_KIND, SANCTIONS, policy_kind
+from keyquorum_core.policy.decision_point import PolicyDecisionPoint, SteadyTime
+from keyquorum_core.policy.early_denials import Foresight, KnownFacts
 from keyquorum_core.policy.engine import CedarDecision, PolicyEngine
 from keyquorum_core.policy.facts import DecidingRole, JobFacts, QuorumFacts
-from keyquorum_core.policy.foresight import Foresight, KnownFacts
 from keyquorum_core.policy.lists import LIST_KINDS, ControlledList
-from keyquorum_core.policy.seat import PolicyDecisionPoint, SteadyTime
 from keyquorum_core.quorum import Quorum
 from keyquorum_runtime.disk.atomic import publish, write_staged
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
-from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
+from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.subjects import ANY, MAX_CLASSIFICATIONS
 from keyquorum_runtime.system.logs import logger
 
 SEAT: Final = DecidingRole("coordinator")
@@ -191,7 +191,7 @@ class _Documents:
                 )
             )
             if is_new:
-                things.changed(session, things.POLICY, bulletin.kind)
+                durable_objects.changed(session, durable_objects.POLICY, bulletin.kind)
 
         self._database.run_write(save)
         slot.bulletin, slot.value = bulletin, value

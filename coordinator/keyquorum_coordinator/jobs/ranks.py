@@ -12,12 +12,12 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.admission import check_statement
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRecord, ReleaseRunner
-from keyquorum_coordinator.jobs.stored import moves, seats
+from keyquorum_coordinator.jobs.stored import ranks, row_updates
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.stored.uploads import WriteRight
-from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.derivation import MOST_KEYS
 from keyquorum_core.encoding.names import within
@@ -42,13 +42,13 @@ class Ranks:
             except RefusedError:
                 return None
             own.begun, own.heartbeat_at = True, int(self._clock())
-            return seats.as_seated(session, own)
+            return ranks.as_seated(session, own)
 
         return await self._database.write(work)
 
     async def meet(
         self, job_id: str, worker: str, seat: str, card: bytes, notes: Sequence[bytes], number: int
-    ) -> list[seats.Said]:
+    ) -> list[ranks.Said]:
         """Store what the rank says, and return what all ranks have said."""
         if card:
             Card.parse(card)
@@ -58,11 +58,11 @@ class Ranks:
             raise MalformedError(Reason.TOO_LARGE, "a rank's notes are too large", expected=expected)
 
         def store(session: Session) -> None:
-            seats.say(_held(session, job_id, worker, seat), card, notes, number)
+            ranks.say(_held(session, job_id, worker, seat), card, notes, number)
 
-        def load(session: Session) -> list[seats.Said]:
+        def load(session: Session) -> list[ranks.Said]:
             _held(session, job_id, worker, seat)
-            return seats.said(session, job_id)
+            return ranks.said(session, job_id)
 
         if card or notes:  # all writers take turns, so the notes of 64 ranks are read afterwards
             await self._database.write(store)
@@ -74,7 +74,7 @@ class Ranks:
 
         def check_seat(session: Session) -> None:
             # A rank of an earlier attempt can have the name of a present one. Its late upload would replace a part.
-            if seats.of_job(session, job_id) and seats.taken(session, job_id, worker, seat).rank != rank:
+            if ranks.of_job(session, job_id) and ranks.taken(session, job_id, worker, seat).rank != rank:
                 raise RefusedError(Reason.ROLE, "a rank may write only its own artifacts", actual=kind)
 
         def check(session: Session) -> None:
@@ -87,7 +87,7 @@ class Ranks:
     async def asking(self, job_id: str, worker: str, evidence: bytes) -> tuple[StoredJob, tuple[str, ...]]:
         """The job as the rank with this evidence has it, and the member ``ranks`` for its release."""
         recipient = hashlib.sha256(EvidenceDocument.parse(evidence).hpke_key).hexdigest()
-        return await self._database.read(lambda session: seats.listed(session, job_id, worker, recipient))
+        return await self._database.read(lambda session: ranks.listed(session, job_id, worker, recipient))
 
     async def finish(self, job: StoredJob, statement: bytes) -> None:
         """Note that a rank has stored its part. Raises as :func:`check_statement`, so that its release is on record."""
@@ -106,7 +106,7 @@ class Ranks:
 
 
 def _held(session: Session, job_id: str, worker: str, seat: str) -> RankRow:
-    row = moves.row_of(session, job_id)
+    row = row_updates.row_of(session, job_id)
     if row.state not in HELD:
-        raise moves.not_held(job_id, JobState(row.state), "", worker)
-    return seats.taken(session, job_id, worker, seat)
+        raise row_updates.not_held(job_id, JobState(row.state), "", worker)
+    return ranks.taken(session, job_id, worker, seat)

@@ -14,9 +14,9 @@ from typing import Final
 from sqlalchemy import false, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import kept_headers
+from keyquorum_coordinator.data import retained_headers
 from keyquorum_coordinator.jobs.releasing.evidence import forget_old
-from keyquorum_coordinator.jobs.stored import moves
+from keyquorum_coordinator.jobs.stored import row_updates
 from keyquorum_coordinator.jobs.stored.artifacts import CHECKPOINTS, ArtifactStore
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, UNFINISHED, JobState
@@ -25,11 +25,11 @@ from keyquorum_coordinator.jobs.stored.uncommitted import abandoned, why_expired
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_core.entries.types import ResultEntry, parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
-from keyquorum_core.leaves.types import ResultEntry, parse_ledger_entry
 from keyquorum_runtime.system.logs import logger
 
 _EVERY_SECONDS: Final = 300.0
@@ -96,7 +96,7 @@ class Retention:
         def hide(session: Session) -> bool:
             """From now on, no further job can take its parts. Returns whether one has."""
             session.execute(update(JobRow).filter_by(job_id=job_id).values(deleted=True, idempotency_tag=None))
-            things.changed(session, things.JOB, job_id)
+            durable_objects.changed(session, durable_objects.JOB, job_id)
             return session.scalar(needed) is not None
 
         if not kinds.isdisjoint(APART_KINDS) and await self._database.write(hide):
@@ -128,10 +128,10 @@ class Retention:
         )
 
         def work(session: Session) -> StoredJob:
-            row = moves.row_of(session, job_id)
+            row = row_updates.row_of(session, job_id)
             if row.state in HELD:
                 to = JobState.CANCELLED if outcome == JobState.CANCELLED else JobState.FAILED
-                moves.move(session, row, to, int(self._clock()), error.message, error)
+                row_updates.move(session, row, to, int(self._clock()), error.message, error)
             return job_of(row)
 
         self._jobs.heard([await self._database.write(work)])
@@ -173,10 +173,10 @@ class Retention:
 def _expire(session: Session, now: int) -> list[StoredJob]:
     rows = session.scalars(select(JobRow).where(abandoned(now)).limit(_AT_ONCE)).all()
     for row in rows:
-        moves.move(session, row, JobState.EXPIRED, now, "", why_expired(JobState(row.state)))
+        row_updates.move(session, row, JobState.EXPIRED, now, "", why_expired(JobState(row.state)))
     return [job_of(row) for row in rows]
 
 
 def _delete_rows(session: Session, job_id: str) -> None:
-    kept_headers.forget([job_id], session)
-    things.delete_all(session, things.JOB, JobRow.job_id == job_id)
+    retained_headers.forget([job_id], session)
+    durable_objects.delete_all(session, durable_objects.JOB, JobRow.job_id == job_id)

@@ -18,20 +18,20 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_coordinator.ledger.outbox import enter, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rank_tables import RankRow
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_coordinator.storage.rows import add_row, copies
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.attestation.unverified_hardware import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.entries.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.telemetry import MAX_CONTENT, NO_BATCH, Batch, check_content, open_batch
-from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.ledger.tlog_proof import TlogProof
 
 MAX_JOB_BYTES = 64 << 20
@@ -214,7 +214,7 @@ def _store(
     )
     enter(session, leaf, batch.job_id, batch.worker, str(batch.sequence))
     if batch.last:  # it can come after the job's end
-        things.changed(session, things.JOB, batch.job_id)
+        durable_objects.changed(session, durable_objects.JOB, batch.job_id)
 
 
 def _sha256(data: bytes) -> str:

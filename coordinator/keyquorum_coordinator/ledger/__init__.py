@@ -8,18 +8,13 @@
 - ``changes``: enters changes, and collects statements about them
 - ``folder``: enters the changes in the folder of bulletins
 - ``contents``: the contents of changes
-- ``approval_requests``: finds the requests for approvals that concern an owner
 - ``announcements``: records that a custodian announced new operators
 - ``http``: serves the log to readers
-- ``decided_rosters``: the statements that show readers which roster is in force
+- ``committed_rosters``: the statements that show readers which roster is in force
 - ``stores``: where the log is kept
 - ``witnessing``: has checkpoints cosigned
 - ``restoring``: finds out that leaves were lost, and fetches them
 - ``authority``: what is in force by this log
-- ``heirs``: who acts for an owner, after a transfer
-- ``teams``: delegations and issuers
-- ``issuer_keys``: the key sets of the issuers' fetchers
-- ``team_ends``: when delegations end, for the calendar
 
 docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.
 """

@@ -12,8 +12,8 @@ from typing import Final
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.outbox import Outbox
+from keyquorum_core.entries.types import AlarmEntry, custodian_decision_point
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import AlarmEntry, custodian_decision_point
 from keyquorum_runtime.system.logs import logger
 
 ALARM: Final = "new-operators"

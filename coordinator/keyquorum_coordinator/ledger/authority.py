@@ -22,14 +22,14 @@ from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index.tables import PositionRow, TopicRow, ValidChangeRow
-from keyquorum_coordinator.storage.plain import SqlTransaction, within
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, within
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.rules import effect_of
 from keyquorum_core.changes.state import Effect, InForce, LedgerState
 from keyquorum_core.changes.topics import ROSTER, Topic
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.operators.roster import Roster, peek_roster

@@ -20,7 +20,7 @@ from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.contents import ChangeContents, follows
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id, enter_lost_changes
-from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_rejected_rosters
+from keyquorum_coordinator.ledger.restoring.rejected_rosters import repeat_rejected_rosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database
@@ -29,8 +29,8 @@ from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
 from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.statement import MAX_ATTACHED, LedgerStatement, Question
 from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, SignedStatement

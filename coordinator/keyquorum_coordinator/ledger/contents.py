@@ -20,17 +20,17 @@ from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.records import RecordWriter
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
 from keyquorum_core.changes.rules import MAX_CONTENT, name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.encoding.strict_json import compact
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_previous, peek_roster
 from keyquorum_core.operators.succession import open_successor, require_consent
@@ -96,7 +96,7 @@ class ChangeContents:
             return
         try:
             async with asyncio.timeout(_SAVE_SECONDS):
-                await self._records.save_if_changed(things.CHANGE, sha256)
+                await self._records.save_if_changed(durable_objects.CHANGE, sha256)
         except (TimeoutError, UnavailableError):
             _log.info("ledger.content_saved_later", digest=sha256)
 
@@ -115,7 +115,7 @@ class ChangeContents:
                 _check_quota(session, row)
             values = row.content_sha256, row.digest, row.kind, row.owner, row.size, row.stored_at, row.content
             database.execute(_STORE, values)
-            things.changed(session, things.CHANGE, row.content_sha256)
+            durable_objects.changed(session, durable_objects.CHANGE, row.content_sha256)
 
         if row.size <= _RECENT_BYTES:
             self._recent[row.content_sha256] = row.content

@@ -22,7 +22,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from keyquorum_coordinator.ledger.decided_rosters import CommittedRosters
+from keyquorum_coordinator.ledger.committed_rosters import CommittedRosters
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError

@@ -24,7 +24,7 @@ from keyquorum_coordinator.ledger.stores.checks import (
     used_before,
 )
 from keyquorum_coordinator.ledger.stores.edge import Addition, Edge
-from keyquorum_coordinator.ledger.stores.leaf_store import EntryStore, MovedError
+from keyquorum_coordinator.ledger.stores.entry_store import EntryStore, MovedError
 from keyquorum_coordinator.ledger.stores.tile_store import TileStore
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError

@@ -15,10 +15,9 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, OutboxRow
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.leaves.types import (
+from keyquorum_core.entries.types import (
     ChangeEntry,
     JobSubmitted,
     LedgerEntry,
@@ -27,6 +26,7 @@ from keyquorum_core.leaves.types import (
     TelemetryEntry,
     parse_ledger_entry,
 )
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_runtime.system.logs import logger
 

@@ -17,7 +17,7 @@ from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, load_log_key
 from keyquorum_coordinator.ledger.stores.checkpoint_store import CheckpointStore
 from keyquorum_coordinator.ledger.stores.checks import check_root, check_sizes
 from keyquorum_coordinator.ledger.stores.edge import Addition, Edge
-from keyquorum_coordinator.ledger.stores.leaf_store import EntryStore
+from keyquorum_coordinator.ledger.stores.entry_store import EntryStore
 from keyquorum_coordinator.ledger.stores.tile_store import TileObjects, TileStore
 from keyquorum_coordinator.storage.objects import open_objects
 from keyquorum_core.errors import Reason, RefusedError, StateError

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from keyquorum_coordinator.api.cluster_status import StatusReporter
-from keyquorum_coordinator.api.outlook import DryRunClient
+from keyquorum_coordinator.admin.status.cluster_status import StatusReporter
+from keyquorum_coordinator.admin.status.dry_runs import DryRunClient
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.prospects import Prospect, ReadinessContext
+from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.verdicts import Prospect, ReadinessContext
 
 
 class OlderJobRequests(JobRequests):

@@ -11,13 +11,13 @@ from collections.abc import Collection, Container, Mapping, Sequence
 from functools import partial
 from typing import ClassVar
 
-from keyquorum_coordinator.ceremonies.destroy import DestroyDriver
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
-from keyquorum_coordinator.ceremonies.learning import Learning
-from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.make import MakeDriver
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.ceremonies.destroy import DestroyDriver
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.admin.ceremonies.learning import Learning
+from keyquorum_coordinator.admin.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.make import MakeDriver
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
 from keyquorum_core.ceremony.destroy import CONSENT_TYPE, Consent
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedPlan, open_plan

@@ -13,11 +13,11 @@ from typing import Final
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import Thing
 from keyquorum_coordinator.storage.index.records import newest_number
-from keyquorum_coordinator.storage.index.things import Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.datasets.header import MAX_HEADER, DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -32,7 +32,7 @@ async def adopt_header_copies(
 ) -> None:
     """Raises :class:`UnavailableError`."""
     for digest in filter(SHA256_HEX.fullmatch, await stored(objects.folders, _PREFIX)):
-        if await database.read(partial(newest_number, thing=Thing(things.DATA_SET, digest))):
+        if await database.read(partial(newest_number, thing=Thing(durable_objects.DATA_SET, digest))):
             continue
         for path in await stored(objects.paths, f"{_PREFIX}/{digest}"):
             try:
@@ -70,4 +70,4 @@ def _adopt(header: DataSetHeader, session: Session) -> None:
     row.epoch = header.epoch
     row.header = header.encoded
     session.add(row)
-    things.changed(session, things.DATA_SET, header.digest)
+    durable_objects.changed(session, durable_objects.DATA_SET, header.digest)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
-from keyquorum_coordinator.ledger.decided_rosters import CommittedRosters
-from keyquorum_coordinator.ledger.heirs import NameHolder, NameHolders
+from keyquorum_coordinator.ledger.committed_rosters import CommittedRosters
+from keyquorum_coordinator.sharing.transfers import NameHolder, NameHolders
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError

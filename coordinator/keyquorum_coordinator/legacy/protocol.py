@@ -10,21 +10,21 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from keyquorum_coordinator.api.cluster_status import StatusReporter
+from keyquorum_coordinator.admin.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
+from keyquorum_coordinator.admin.status.cluster_status import StatusReporter
 from keyquorum_coordinator.api.requests.jobs import JobRequests
-from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
-from keyquorum_coordinator.ledger.decided_rosters import CommittedRosters
+from keyquorum_coordinator.ledger.committed_rosters import CommittedRosters
 from keyquorum_coordinator.ledger.folder import enter_folder
-from keyquorum_coordinator.ledger.heirs import NameHolders
 from keyquorum_coordinator.legacy.api import OlderJobRequests, OlderStatusReporter
 from keyquorum_coordinator.legacy.ceremonies import NoLostEpochs, OlderCeremonies, OlderTending
 from keyquorum_coordinator.legacy.ledger import OlderAuthority, OlderChanges, OlderNameHolders, UnstatedRosters
 from keyquorum_coordinator.legacy.revocation_relay import OlderWithdrawals
+from keyquorum_coordinator.sharing.transfers import NameHolders
 from keyquorum_core.operators.roster import Roster
 
 

@@ -8,9 +8,9 @@ from typing import Final
 
 import grpc.aio
 
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_coordinator.custodians.bounds import clamp
 from keyquorum_coordinator.custodians.connection import CustodianLink
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin

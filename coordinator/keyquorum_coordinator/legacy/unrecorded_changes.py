@@ -10,7 +10,7 @@ from typing import Final
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.index.tables import PositionRow
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 
 _WRITERS: Final = "writers"
 _ALL_CHANGED: Final = """

@@ -22,21 +22,21 @@ from keyquorum_coordinator.rebuilding.differences import differences
 from keyquorum_coordinator.rebuilding.merging import merge
 from keyquorum_coordinator.rebuilding.unrecorded import check_ciphertext, check_lost_ciphertext, note_unrecorded
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import DurableKind, Thing
 from keyquorum_coordinator.storage.index.generations import begin_generation
 from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.index.tables import LossRow, PositionRow, RecordRow
-from keyquorum_coordinator.storage.index.things import DurableKind, Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.blocks.records import MAX_RECORD, RecordName, StoreRecord
-from keyquorum_runtime.outlook.storage import REBUILDING
+from keyquorum_runtime.readiness.storage import REBUILDING
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
 _POSITION: Final = "store"
-_FIRST: Final = things.CHANGE, things.ROSTER, things.DATA_SET
-_PASSES: Final = _FIRST[:2], _FIRST[2:], [each for each in things.KINDS.values() if each not in _FIRST]
+_FIRST: Final = durable_objects.CHANGE, durable_objects.ROSTER, durable_objects.DATA_SET
+_PASSES: Final = _FIRST[:2], _FIRST[2:], [each for each in durable_objects.KINDS.values() if each not in _FIRST]
 """The kinds of each pass are checked against those of the passes before it."""
 _DOUBTED_SECONDS: Final = 30 * 86400
 """For so long after the store was found old, each start compares all names, because a newer copy may be put back."""
@@ -219,12 +219,12 @@ class CatchingUp:
         if position is None:
             return
         async for difference in differences(self._database, self._objects, position):
-            missing = [Thing(things.KINDS[each.kind], each.id) for each in difference.missing]
+            missing = [Thing(durable_objects.KINDS[each.kind], each.id) for each in difference.missing]
             await check_ciphertext(self._database, self._objects, missing, now)
             await self._records.write_again(missing)
 
     async def _take(self, names: Sequence[RecordName], kinds: Collection[DurableKind]) -> None:
-        unknown = [each for each in names if things.KINDS.get(each.kind) in kinds]
+        unknown = [each for each in names if durable_objects.KINDS.get(each.kind) in kinds]
         for first in range(0, len(unknown), _PARALLEL):
             some = unknown[first : first + _PARALLEL]
             contents = await asyncio.gather(*(stored(self._read, each) for each in some))
@@ -239,7 +239,7 @@ class CatchingUp:
             return None
 
     async def _merge(self, name: RecordName, content: bytes) -> None:
-        thing = Thing(things.KINDS[name.kind], name.id)
+        thing = Thing(durable_objects.KINDS[name.kind], name.id)
         try:
             record = await asyncio.to_thread(StoreRecord.parse, content)
             await self._checks.check(thing, record)

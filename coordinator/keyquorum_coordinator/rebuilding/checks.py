@@ -12,17 +12,17 @@ from typing import Any, Final
 
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.admin.keys.epochs import EPOCH_STATES
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.stored.artifacts import KINDS as ARTIFACT_KINDS
 from keyquorum_coordinator.jobs.stored.states import JobState
-from keyquorum_coordinator.keys.epochs import EPOCH_STATES
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.errors import load_error
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.things import Tables, Thing
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import Tables, Thing
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
@@ -71,12 +71,12 @@ class RecordChecks:
         row: _Row = record.tables[thing.kind.main.name][0]
         for header in headers:
             await self.check_sealer(header)
-        if thing.kind is things.GRANT:
+        if thing.kind is durable_objects.GRANT:
             await self._check_grant(row)
-        elif thing.kind is things.POLICY:
+        elif thing.kind is durable_objects.POLICY:
             bulletin = await asyncio.to_thread(self._policy.verified, row["kind"], row["envelope"])
             _require(row, version=bulletin.version, digest=bulletin.digest)
-        elif thing.kind is things.EPOCH:
+        elif thing.kind is durable_objects.EPOCH:
             await self._check_epoch(row)
 
     async def _check_epoch(self, row: _Row) -> None:
@@ -110,13 +110,13 @@ def check_signatures(thing: Thing, record: StoreRecord, roster: Roster) -> list[
     # A pilot cluster can have the same name, the same owners and the same bucket.
     if record.cluster_id not in ("", roster.cluster_id) and roster.cluster_id:
         raise RefusedError(Reason.ROSTER, "the record is from another cluster", actual=record.cluster_id[:64])
-    things.check_rows(thing, record.tables)
+    durable_objects.check_rows(thing, record.tables)
     if not record.tables:  # a deletion needs no proof, because the store can delete the ciphertext itself
         return []
     row: _Row = record.tables[thing.kind.main.name][0]
-    if thing.kind is things.DATA_SET:
+    if thing.kind is durable_objects.DATA_SET:
         return _open_headers(row, record.tables, roster.cluster)
-    if thing.kind is not things.POLICY:
+    if thing.kind is not durable_objects.POLICY:
         _CHECKS[thing.kind](row, record.tables)
     return []
 
@@ -210,15 +210,15 @@ def _check_request(row: _Row, _tables: Tables) -> None:
     _require(row, request_id=asked.id, sender=asked.sender, owner=asked.owner, size=asked.code_size)
 
 
-_CHECKS: Final[dict[things.DurableKind, Callable[[_Row, Tables], None]]] = {
-    things.CHANGE: _check_change,
-    things.EPOCH: _check_epoch_row,
-    things.GRANT: _check_grant_row,
-    things.ROSTER: _check_roster,
-    things.SERVICE: _check_service,
-    things.JOB: _check_job,
-    things.MAILBOX: _check_mailbox,
-    things.REQUEST: _check_request,
+_CHECKS: Final[dict[durable_objects.DurableKind, Callable[[_Row, Tables], None]]] = {
+    durable_objects.CHANGE: _check_change,
+    durable_objects.EPOCH: _check_epoch_row,
+    durable_objects.GRANT: _check_grant_row,
+    durable_objects.ROSTER: _check_roster,
+    durable_objects.SERVICE: _check_service,
+    durable_objects.JOB: _check_job,
+    durable_objects.MAILBOX: _check_mailbox,
+    durable_objects.REQUEST: _check_request,
 }
 
 

@@ -13,14 +13,14 @@ from typing import Any
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import catalogue, kept_headers
+from keyquorum_coordinator.data import catalogue, retained_headers
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.authority import TopicTable
-from keyquorum_coordinator.storage.data_tables import DataSetRow
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import Tables, Thing
 from keyquorum_coordinator.storage.index.records import newest_number
-from keyquorum_coordinator.storage.index.things import Tables, Thing
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.changes.owners import data_set_topic, replaced
 from keyquorum_core.changes.state import InForce
@@ -49,7 +49,7 @@ class LedgerNeededError(Exception):
 
 def merge_data_set(session: Session, thing: Thing, number: int, tables: Tables, evidence: Evidence) -> Tables:
     """Enter the record with this number, which the database does not know yet. Returns the resulting rows."""
-    present = things.rows_of(session, thing)
+    present = durable_objects.rows_of(session, thing)
     known = newest_number(session, thing)
     older, newer = (present, tables) if number > known else (tables, present)
     ledger = _Ledger(session, evidence)
@@ -67,7 +67,7 @@ def merge_data_set(session: Session, thing: Thing, number: int, tables: Tables, 
     if merged:
         merged = _with_name(session, merged, max(number, known), ledger)
     if merged != present:
-        things.replace_rows(session, thing, merged)
+        durable_objects.replace_rows(session, thing, merged)
     return merged
 
 
@@ -94,10 +94,10 @@ def _with_needed_header(older: Tables, newer: Tables, ledger: _Ledger) -> Tables
 
 def _with_retained_headers(session: Session, thing: Thing, merged: Tables) -> Tables:
     """The rewrap in another copy of the store did not know the jobs and services that need the present header."""
-    kept_headers.keep(session.get_one(DataSetRow, thing.id), _row(merged)["epoch"], UNFINISHED, session)
+    retained_headers.keep(session.get_one(DataSetRow, thing.id), _row(merged)["epoch"], UNFINISHED, session)
     session.flush()
     session.expunge_all()
-    both = (*merged.get("service_headers", ()), *things.rows_of(session, thing).get("service_headers", ()))
+    both = (*merged.get("service_headers", ()), *durable_objects.rows_of(session, thing).get("service_headers", ()))
     by_user = {row["service_id"]: row for row in both}
     return {**merged, "service_headers": list(by_user.values())} if by_user else merged
 
@@ -108,8 +108,8 @@ def _with_name(session: Session, merged: Tables, number: int, ledger: _Ledger) -
     holder = session.scalar(select(DataSetRow.digest).filter_by(owner=row["owner"], name=row["name"]))
     if holder is None or holder == row["digest"]:
         return merged
-    rival = Thing(things.DATA_SET, holder)
-    rivals_claim = ledger.names(_row(things.rows_of(session, rival))), newest_number(session, rival)
+    rival = Thing(durable_objects.DATA_SET, holder)
+    rivals_claim = ledger.names(_row(durable_objects.rows_of(session, rival))), newest_number(session, rival)
     if row["name"] != row["digest"] and rivals_claim > (ledger.names(row), number):
         return _with_name(session, _changed(merged, name=row["digest"]), number, ledger)
     catalogue.unname(holder, session)

@@ -10,10 +10,10 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import Thing
 from keyquorum_coordinator.storage.index.records import newest_number
 from keyquorum_coordinator.storage.index.tables import LossRow, RecordRow
-from keyquorum_coordinator.storage.index.things import Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_runtime.blocks.records import PER_FOLDER, PREFIX, RecordName, folder_of
 
@@ -42,7 +42,7 @@ async def differences(
         # Records are written and deleted meanwhile. So the database is read before and after the listing.
         before = await database.read(partial(_known, folder))
         names = map(RecordName.of, await stored(objects.paths, f"{PREFIX}/{folder}"))
-        listed = {each for each in names if each is not None and each.kind in things.KINDS}
+        listed = {each for each in names if each is not None and each.kind in durable_objects.KINDS}
         unknown = listed - before.keys()
         if unknown:
             unknown -= (await database.read(partial(_known, folder))).keys()
@@ -71,4 +71,8 @@ def _known(folder: int, session: Session) -> dict[RecordName, bool]:
 
 
 def _newest(names: Sequence[RecordName], session: Session) -> list[RecordName]:
-    return [each for each in names if newest_number(session, Thing(things.KINDS[each.kind], each.id)) == each.number]
+    return [
+        each
+        for each in names
+        if newest_number(session, Thing(durable_objects.KINDS[each.kind], each.id)) == each.number
+    ]

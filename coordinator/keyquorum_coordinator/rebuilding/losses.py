@@ -8,17 +8,17 @@ from typing import Final
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.ledger.authority import TopicTable
+from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.data_tables import DataSetRow
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import Thing
 from keyquorum_coordinator.storage.index.records import newest_number
 from keyquorum_coordinator.storage.index.tables import LossRow, TopicRow
-from keyquorum_coordinator.storage.index.things import Thing
-from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended
-from keyquorum_core.leaves.types import ChangeEntry, ResultEntry, ResultOfRanks
+from keyquorum_core.entries.types import ChangeEntry, ResultEntry, ResultOfRanks
 
 SHOWN_SECONDS: Final = 3 * 86400
 _NAMED: Final = 4
@@ -34,7 +34,7 @@ def note(thing: Thing, what: str, now: int, session: Session, *, number: int = 0
 
 def describe(thing: Thing, session: Session) -> str:
     """The thing as its owner knows it."""
-    if thing.kind is things.DATA_SET and (row := session.get(DataSetRow, thing.id)) is not None:
+    if thing.kind is durable_objects.DATA_SET and (row := session.get(DataSetRow, thing.id)) is not None:
         return f"data set {row.owner}/{row.name}"
     return f"{thing.kind.name.replace('-', ' ')} {thing.id}"
 
@@ -60,7 +60,7 @@ def among_entries(leaves: Sequence[bytes]) -> tuple[list[ChangeEntry], list[str]
 def find_missing(changes: Sequence[ChangeEntry], job_ids: Sequence[str], now: int, session: Session) -> list[str]:
     """Note what these leaves name, if neither the database nor the store knows it. Returns these losses."""
     session.execute(delete(LossRow).where(LossRow.noticed_at <= now - SHOWN_SECONDS))
-    named = [(Thing(things.JOB, each), f"the result of job {each}") for each in job_ids]
+    named = [(Thing(durable_objects.JOB, each), f"the result of job {each}") for each in job_ids]
     for change in changes:
         named += _listed(change, now, session)
     lost = []
@@ -90,8 +90,8 @@ def _listed(change: ChangeEntry, now: int, session: Session) -> Iterator[tuple[T
     if isinstance(value, ServiceValue):
         stored = select(ServiceRow.service_id).filter_by(owner=value.owner, name=value.name, revoked=False)
         if running and session.scalar(stored.limit(1)) is None:
-            yield Thing(things.SERVICE, running[-1]), f"service {name}"
+            yield Thing(durable_objects.SERVICE, running[-1]), f"service {name}"
     elif value.digest:
-        yield Thing(things.DATA_SET, value.digest), f"data set {name}"
+        yield Thing(durable_objects.DATA_SET, value.digest), f"data set {name}"
         for grant_id in running:
-            yield Thing(things.GRANT, grant_id), f"grant {grant_id} for {name}"
+            yield Thing(durable_objects.GRANT, grant_id), f"grant {grant_id} for {name}"

@@ -14,24 +14,24 @@ from sqlalchemy import delete, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs import ended
-from keyquorum_coordinator.jobs.stored.leaves import result_entry
+from keyquorum_coordinator.admin.keys.epochs import EPOCH_STATES, retire_earlier
+from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.jobs.stored.ledger_entries import result_entry
 from keyquorum_coordinator.jobs.stored.states import FINAL
-from keyquorum_coordinator.keys.epochs import EPOCH_STATES, retire_earlier
 from keyquorum_coordinator.ledger.authority import TopicTable
 from keyquorum_coordinator.ledger.contents import any_row
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.rebuilding.data_sets import Evidence, merge_data_set
+from keyquorum_coordinator.services.tables import ServiceRow
+from keyquorum_coordinator.sharing import revoked_rights
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import BulletinRow, JobRow, KeyRow, RosterRow
 from keyquorum_coordinator.storage.errors import load_error
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import Tables, Thing
 from keyquorum_coordinator.storage.index.records import newest_number
 from keyquorum_coordinator.storage.index.tables import LossRow, RecordRow
-from keyquorum_coordinator.storage.index.things import Tables, Thing
-from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.sealing_tables import GrantRow
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.errors import MalformedError, Reason
 
 _Row = dict[str, Any]
@@ -46,8 +46,8 @@ def merge(thing: Thing, number: int, tables: Tables, evidence: Evidence, session
     if not is_outranked:  # a change that has no number yet was never acknowledged
         session.execute(delete(RecordRow).filter_by(**same, number=0))
     try:
-        if thing.kind is things.DATA_SET:
-            before = things.rows_of(session, thing)
+        if thing.kind is durable_objects.DATA_SET:
+            before = durable_objects.rows_of(session, thing)
             after = merge_data_set(session, thing, number, tables, evidence)
             counts, is_taken = not is_outranked or after != before, after == tables
         else:
@@ -65,7 +65,7 @@ def merge(thing: Thing, number: int, tables: Tables, evidence: Evidence, session
     session.execute(delete(LossRow).filter_by(**same))
     session.add(RecordRow(**same, number=number, settled=True))
     if is_outranked or not is_taken:
-        things.changed(session, thing.kind, thing.id)
+        durable_objects.changed(session, thing.kind, thing.id)
 
 
 def _is_ahead(session: Session, thing: Thing, tables: Tables) -> bool:
@@ -81,14 +81,19 @@ def _is_ahead(session: Session, thing: Thing, tables: Tables) -> bool:
 
 def _replace(session: Session, thing: Thing, tables: Tables) -> bool:
     """Each such function returns false if the database knows better."""
-    things.replace_rows(session, thing, tables)
+    durable_objects.replace_rows(session, thing, tables)
     return True
 
 
 def _delete(session: Session, thing: Thing) -> bool:
-    if thing.kind in (things.CHANGE, things.ROSTER, things.POLICY, things.EPOCH):  # these are never deleted
+    if thing.kind in (
+        durable_objects.CHANGE,
+        durable_objects.ROSTER,
+        durable_objects.POLICY,
+        durable_objects.EPOCH,
+    ):  # these are never deleted
         return False
-    things.delete_rows(session, thing)
+    durable_objects.delete_rows(session, thing)
     return True
 
 
@@ -101,7 +106,7 @@ def _merge_change(session: Session, thing: Thing, tables: Tables) -> bool:
 
 def _merge_roster(session: Session, thing: Thing, tables: Tables) -> bool:
     if session.get(RosterRow, thing.id) is None:
-        things.replace_rows(session, thing, tables)
+        durable_objects.replace_rows(session, thing, tables)
     return True
 
 
@@ -118,7 +123,7 @@ def _merge_epoch(session: Session, thing: Thing, tables: Tables) -> bool:
     present = session.get(KeyRow, (row["key_id"], row["epoch"]))
     if present is not None and (present.ceremony_id != thing.id or _age(present.state) > _age(row["state"])):
         return False
-    things.replace_rows(session, thing, tables)
+    durable_objects.replace_rows(session, thing, tables)
     retire_earlier(within(session), row["key_id"], row["created_at"])
     return True
 
@@ -130,16 +135,16 @@ def _age(state: str) -> int:
 def _merge_grant(session: Session, thing: Thing, tables: Tables) -> bool:
     if session.scalar(select(GrantRow.revoked).filter_by(grant_id=thing.id)):
         return bool(tables["grants"][0]["revoked"])
-    things.replace_rows(session, thing, tables)
-    ended.mark_grants(session, TopicTable(within(session)), GrantRow.grant_id == thing.id)
+    durable_objects.replace_rows(session, thing, tables)
+    revoked_rights.mark_grants(session, TopicTable(within(session)), GrantRow.grant_id == thing.id)
     return True
 
 
 def _merge_service(session: Session, thing: Thing, tables: Tables) -> bool:
     if session.scalar(select(ServiceRow.revoked).filter_by(service_id=thing.id)):
         return bool(tables["services"][0]["revoked"])
-    things.replace_rows(session, thing, tables)
-    ended.mark_services(session, TopicTable(within(session)), ServiceRow.service_id == thing.id)
+    durable_objects.replace_rows(session, thing, tables)
+    revoked_rights.mark_services(session, TopicTable(within(session)), ServiceRow.service_id == thing.id)
     return True
 
 
@@ -152,27 +157,27 @@ def _merge_job(session: Session, thing: Thing, tables: Tables) -> bool:
         has_missed_result = present.statement is None and row["statement"] is not None and row["state"] in FINAL
         if not (is_same_end or has_missed_result):
             return False
-    things.replace_rows(session, thing, tables)
+    durable_objects.replace_rows(session, thing, tables)
     if row["state"] in FINAL:  # the leaf may have been lost with the outbox
         job = session.get_one(JobRow, thing.id)
         enter(session, result_entry(session, job, job.updated_at, load_error(job.error)), thing.id)
     return True
 
 
-_PROGRESS: Final[dict[things.DurableKind, Callable[[_Row], int]]] = {
-    things.POLICY: lambda row: row["version"],
-    things.EPOCH: lambda row: _age(row["state"]),
-    things.GRANT: lambda row: row["revoked"],
-    things.SERVICE: lambda row: row["revoked"],
-    things.JOB: lambda row: (row["state"] in FINAL) + (row["statement"] is not None),
+_PROGRESS: Final[dict[durable_objects.DurableKind, Callable[[_Row], int]]] = {
+    durable_objects.POLICY: lambda row: row["version"],
+    durable_objects.EPOCH: lambda row: _age(row["state"]),
+    durable_objects.GRANT: lambda row: row["revoked"],
+    durable_objects.SERVICE: lambda row: row["revoked"],
+    durable_objects.JOB: lambda row: (row["state"] in FINAL) + (row["statement"] is not None),
 }
 """For each kind, a measure of its main row that never falls."""
-_MERGES: Final[dict[things.DurableKind, Callable[[Session, Thing, Tables], bool]]] = {
-    things.CHANGE: _merge_change,
-    things.ROSTER: _merge_roster,
-    things.POLICY: _merge_policy,
-    things.EPOCH: _merge_epoch,
-    things.GRANT: _merge_grant,
-    things.SERVICE: _merge_service,
-    things.JOB: _merge_job,
+_MERGES: Final[dict[durable_objects.DurableKind, Callable[[Session, Thing, Tables], bool]]] = {
+    durable_objects.CHANGE: _merge_change,
+    durable_objects.ROSTER: _merge_roster,
+    durable_objects.POLICY: _merge_policy,
+    durable_objects.EPOCH: _merge_epoch,
+    durable_objects.GRANT: _merge_grant,
+    durable_objects.SERVICE: _merge_service,
+    durable_objects.JOB: _merge_job,
 }

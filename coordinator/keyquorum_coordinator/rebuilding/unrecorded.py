@@ -9,13 +9,13 @@ from typing import Final
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.rebuilding import losses
-from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import ArtifactRow, Database, JobRow
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import DurableKind, Thing
 from keyquorum_coordinator.storage.index.tables import LossRow, RecordRow
-from keyquorum_coordinator.storage.index.things import DurableKind, Thing
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.system.logs import logger
@@ -27,7 +27,7 @@ _log = logger()
 
 async def note_unrecorded(database: Database) -> None:
     """Have a record written for each thing that has none. Those are from an earlier release."""
-    for kind in things.KINDS.values():
+    for kind in durable_objects.KINDS.values():
         after = ""
         while ids := await database.read(partial(_page, kind, after)):
             after = ids[-1]
@@ -46,7 +46,7 @@ async def check_lost_ciphertext(database: Database, objects: ObjectStorage, now:
     query = select(LossRow.kind, LossRow.id).filter_by(number=0)
     rows = await database.read(lambda session: session.execute(query).all())
     for first in range(0, len(rows), _AT_ONCE):
-        some = [Thing(things.KINDS[kind], own_id) for kind, own_id in rows[first : first + _AT_ONCE]]
+        some = [Thing(durable_objects.KINDS[kind], own_id) for kind, own_id in rows[first : first + _AT_ONCE]]
         await check_ciphertext(database, objects, some, now)
 
 
@@ -56,26 +56,26 @@ def _page(kind: DurableKind, after: str, session: Session) -> list[str]:
     unusable = select(LossRow.id).where(LossRow.kind == kind.name, LossRow.id == key, LossRow.number > 0)
     recorded = select(RecordRow.id).where(RecordRow.kind == kind.name, RecordRow.id == key)
     query = select(key).where(key > after, ~unusable.exists(), ~recorded.exists())
-    if kind is things.JOB:  # no one has heard that an upload in progress is safe
+    if kind is durable_objects.JOB:  # no one has heard that an upload in progress is safe
         query = query.where(JobRow.opening.is_not(None) | JobRow.state.in_(FINAL))
-    if kind is things.POLICY:
+    if kind is durable_objects.POLICY:
         query = query.where(key != REVOCATIONS.name)
     return list(session.scalars(query.order_by(key).limit(_AT_ONCE)))
 
 
 def _note_changed(kind: DurableKind, ids: Sequence[str], session: Session) -> None:
     for own_id in ids:
-        things.changed(session, kind, own_id)
+        durable_objects.changed(session, kind, own_id)
 
 
 def _prefixes(some: Sequence[Thing], session: Session) -> dict[Thing, str]:
     """Those of the things that have objects, each with their prefix."""
-    digests = [each.id for each in some if each.kind is things.DATA_SET]
-    job_ids = [each.id for each in some if each.kind is things.JOB]
+    digests = [each.id for each in some if each.kind is durable_objects.DATA_SET]
+    job_ids = [each.id for each in some if each.kind is durable_objects.JOB]
     data_sets = select(DataSetRow.digest).where(DataSetRow.digest.in_(digests), DataSetRow.complete)
     results = select(ArtifactRow.job_id).filter_by(kind="result", complete=True).where(ArtifactRow.job_id.in_(job_ids))
-    prefixes = {Thing(things.DATA_SET, each): f"data/{each}" for each in session.scalars(data_sets)}
-    return prefixes | {Thing(things.JOB, each): f"jobs/{each}/result" for each in session.scalars(results)}
+    prefixes = {Thing(durable_objects.DATA_SET, each): f"data/{each}" for each in session.scalars(data_sets)}
+    return prefixes | {Thing(durable_objects.JOB, each): f"jobs/{each}/result" for each in session.scalars(results)}
 
 
 def _note_lost(lost: set[Thing], present: set[Thing], now: int, session: Session) -> None:

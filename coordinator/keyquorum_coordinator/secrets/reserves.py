@@ -12,7 +12,7 @@ from typing import Final
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.encoding.names import KEY_ID, check, within
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.release.stock_copy import MAX_STOCK_COPY
+from keyquorum_core.release.reserve_copy import MAX_STOCK_COPY
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 

@@ -9,19 +9,14 @@ import grpc.aio
 from grpc_health.v1 import health, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from keyquorum_coordinator.admin.drills.service import ROLES as DRILL_ROLES
+from keyquorum_coordinator.admin.drills.service import DrillsService
 from keyquorum_coordinator.api.acting import Acting
-from keyquorum_coordinator.api.agents import AGENT_ROLES, AgentsService
 from keyquorum_coordinator.api.call_limits import CallLimits
 from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
 from keyquorum_coordinator.api.certificates import CertificatesService
 from keyquorum_coordinator.api.changes import CHANGE_ROLES, ChangesService
-from keyquorum_coordinator.api.channels.service import ACCEPT, CHANNEL_ROLES, CONNECT
-from keyquorum_coordinator.api.data_notices import DataNoticesService
-from keyquorum_coordinator.api.data_store import DataStoreService
-from keyquorum_coordinator.api.delegates import DelegateAccess
-from keyquorum_coordinator.api.reviews import REVIEW_ROLES, ReviewsService
-from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
-from keyquorum_coordinator.api.services import (
+from keyquorum_coordinator.api.handlers import (
     READING,
     ROLES,
     ArtifactsService,
@@ -32,11 +27,16 @@ from keyquorum_coordinator.api.services import (
     WorkersService,
 )
 from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
-from keyquorum_coordinator.data.stocks import Reserves
-from keyquorum_coordinator.drills.service import ROLES as DRILL_ROLES
-from keyquorum_coordinator.drills.service import DrillsService
+from keyquorum_coordinator.data.notices_api import DataNoticesService
+from keyquorum_coordinator.data.sealing_api import SEALING_ROLES, SealingService
+from keyquorum_coordinator.data.store_api import DataStoreService
+from keyquorum_coordinator.jobs.channels.service import ACCEPT, CHANNEL_ROLES, CONNECT
+from keyquorum_coordinator.secrets.reserves import Reserves
 from keyquorum_coordinator.server.former_operators import require_not_removed
 from keyquorum_coordinator.server.parts import SERVICES, CoordinatorParts
+from keyquorum_coordinator.services.api import AGENT_ROLES, AgentsService
+from keyquorum_coordinator.sharing.delegates import DelegateAccess
+from keyquorum_coordinator.sharing.reviews_api import REVIEW_ROLES, ReviewsService
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc

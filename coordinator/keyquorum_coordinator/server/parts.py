@@ -10,47 +10,44 @@ from functools import partial
 from grpc_health.v1 import health, health_pb2
 
 from keyquorum_coordinator import migrations
+from keyquorum_coordinator.admin.drills import store as drill_store
+from keyquorum_coordinator.admin.drills.engine import DrillContext, DrillEngine
+from keyquorum_coordinator.admin.drills.identity import load_drill_key
+from keyquorum_coordinator.admin.drills.service import kind_messages
+from keyquorum_coordinator.admin.keys.epochs import KnownEpochs
+from keyquorum_coordinator.admin.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.admin.keys.sealing_keys import SealingKeys
+from keyquorum_coordinator.admin.status.dry_runs import DryRunClient
+from keyquorum_coordinator.admin.status.probe import StorageProbe
+from keyquorum_coordinator.admin.status.readiness import Readiness
+from keyquorum_coordinator.admin.status.storage import StorageHealth
+from keyquorum_coordinator.admin.status.stored_data import StoredData
+from keyquorum_coordinator.admin.status.stored_subjects import Subjects
 from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import Callers
-from keyquorum_coordinator.api.channels.service import ChannelsService
 from keyquorum_coordinator.api.collateral import CollateralService
-from keyquorum_coordinator.api.outlook import DryRunClient
 from keyquorum_coordinator.config import CoordinatorConfig, Trust
-from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
+from keyquorum_coordinator.custodians.accepted_certificates import AcceptedCertificates
 from keyquorum_coordinator.custodians.clock import QuorumClock
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.custodians.roster_reports import reported_conflict
-from keyquorum_coordinator.drills import store as drill_store
-from keyquorum_coordinator.drills.engine import DrillContext, DrillEngine
-from keyquorum_coordinator.drills.identity import load_drill_key
-from keyquorum_coordinator.drills.service import kind_messages
-from keyquorum_coordinator.health.probe import StorageProbe
-from keyquorum_coordinator.health.readiness import Readiness
-from keyquorum_coordinator.health.storage import StorageHealth
-from keyquorum_coordinator.health.stored_data import StoredData
-from keyquorum_coordinator.jobs import ended
+from keyquorum_coordinator.jobs.channels.service import ChannelsService
 from keyquorum_coordinator.jobs.dispatching.quarantine import WorkerQuarantine
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
-from keyquorum_coordinator.jobs.releasing.subjects import Subjects
 from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.telemetry import TelemetryStore
-from keyquorum_coordinator.keys.epochs import KnownEpochs
-from keyquorum_coordinator.keys.quorums import CertifiedEpochs
-from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_coordinator.ledger.http import LedgerReader
-from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
 from keyquorum_coordinator.ledger.outbox import Outbox, find_request_ids
 from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
 from keyquorum_coordinator.ledger.restoring.newest_file import is_from_backup, keep_newest, pending_restore_id
 from keyquorum_coordinator.ledger.restoring.recovery import Recovery
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import check_log_key, open_log
-from keyquorum_coordinator.ledger.team_ends import DelegationExpiries
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
@@ -59,6 +56,9 @@ from keyquorum_coordinator.metrics import CoordinatorMetrics
 from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.server.lock import lock_folder
+from keyquorum_coordinator.sharing import revoked_rights
+from keyquorum_coordinator.sharing.delegation_expiries import DelegationExpiries
+from keyquorum_coordinator.sharing.issuer_keys import FetchedKeys
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.generations import restore_id_in
@@ -66,7 +66,7 @@ from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
 from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults
+from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults
 
 SERVICES = tuple(
     f"keyquorum.v1.{name}" for name in ("Cluster", "Keys", "Jobs", "Artifacts", "Workers", "Revocations", "Drills")
@@ -180,7 +180,7 @@ class CoordinatorParts:
             on_leaf=self.outbox.wake,
         )
         self.authority = protocol.authority(
-            self.database, self.sequencer, self.changes, trust.roster.cluster_id, ended.follow
+            self.database, self.sequencer, self.changes, trust.roster.cluster_id, revoked_rights.follow
         )
         self.withdrawals = protocol.withdrawals(
             self.database,

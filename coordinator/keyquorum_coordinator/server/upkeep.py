@@ -8,18 +8,18 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TypeVarTuple
 
+from keyquorum_coordinator.admin.drills.schedule import Schedule
 from keyquorum_coordinator.backup.create import last_backup
 from keyquorum_coordinator.backup.folder import keep_copy
-from keyquorum_coordinator.data import kept_headers
-from keyquorum_coordinator.drills.schedule import Schedule
+from keyquorum_coordinator.data import retained_headers
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.announcements import Announcements
-from keyquorum_coordinator.ledger.restoring.succeeding import begin_as_successor
+from keyquorum_coordinator.ledger.restoring.replacement_coordinator import begin_as_successor
 from keyquorum_coordinator.server.parts import CoordinatorParts
 from keyquorum_coordinator.storage.objects import stored
+from keyquorum_core.entries.types import RosterInUseEntry
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import RosterInUseEntry
-from keyquorum_runtime.outlook.findings import state_and_cause
+from keyquorum_runtime.readiness.findings import state_and_cause
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
 
@@ -129,7 +129,7 @@ async def _forget_headers(parts: CoordinatorParts) -> None:
     while True:
         await asyncio.sleep(_HEADERS_SECONDS)
         await parts.sequencer.writable()
-        await kept_headers.forget_ended(parts.database, UNFINISHED)
+        await retained_headers.forget_ended(parts.database, UNFINISHED)
 
 
 async def _sweep_versions(parts: CoordinatorParts) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from sqlalchemy import ColumnElement, delete, func, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
+from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.times import span
 from keyquorum_protos.v1 import services_pb2 as pb

@@ -9,21 +9,21 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum_coordinator.api.requests.jobs import JobRequests
-from keyquorum_coordinator.jobs import places, services
 from keyquorum_coordinator.jobs.admission import admit, facts_of
 from keyquorum_coordinator.jobs.dispatching.quarantine import EvidenceRefusals
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
-from keyquorum_coordinator.storage.index import things
-from keyquorum_core.causes import by_custodian
+from keyquorum_coordinator.services import agents, store
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, check, within
+from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import MAX_BUNDLE, revocation_id_of
-from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_core.refusal_causes import by_custodian
 from keyquorum_core.release.answers import in_words
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1 import services_pb2_grpc as rpc
@@ -66,19 +66,19 @@ class AgentsService(rpc.ServicesServicer):
             await job_requests.denials.of_submission(request.manifest, peer.name, error)
             raise
         await job_requests.outbox.append(request_id(JobSubmitted.TYPE, new.job_id), new.leaf.to_bytes())
-        created = await self._database.write(partial(services.add, new, name, request, self._now()))
-        await job_requests.records.save(things.SERVICE, new.job_id)
+        created = await self._database.write(partial(store.add, new, name, request, self._now()))
+        await job_requests.records.save(durable_objects.SERVICE, new.job_id)
         return created
 
     async def List(self, request: pb.ListServicesRequest, context: _Context) -> pb.ListServicesResponse:
         within(request.after, "number of a service")
-        return await self._database.read(partial(services.page, peer_of(context).name, request.after, self._now()))
+        return await self._database.read(partial(store.page, peer_of(context).name, request.after, self._now()))
 
     async def Scale(self, request: pb.ScaleServiceRequest, context: _Context) -> pb.StoredService:
         await self._job_requests.withdrawals.check_owner(await self._owner_of(request.service_id, context))
-        change = partial(services.scale, peer_of(context).name, request.service_id, request.replicas, self._now())
+        change = partial(store.scale, peer_of(context).name, request.service_id, request.replicas, self._now())
         scaled = await self._database.write(change)
-        await self._job_requests.records.save(things.SERVICE, request.service_id)
+        await self._job_requests.records.save(durable_objects.SERVICE, request.service_id)
         return scaled
 
     async def Revoke(self, request: pb.RevokeServiceRequest, context: _Context) -> RevokeGrantResponse:
@@ -88,14 +88,14 @@ class AgentsService(rpc.ServicesServicer):
         if signed.grant_id != revocation_id_of(request.service_id):
             raise RefusedError(Reason.DIGEST, "the owner has signed another revocation", actual=signed.grant_id)
         await self._job_requests.withdrawals.check_signer(owner)
-        await self._database.write(partial(services.revoke, peer_of(context).name, request.service_id))
+        await self._database.write(partial(store.revoke, peer_of(context).name, request.service_id))
         answer = await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request.signed)
-        await self._job_requests.records.save(things.SERVICE, request.service_id)
+        await self._job_requests.records.save(durable_objects.SERVICE, request.service_id)
         return answer
 
     async def Fetch(self, request: pb.FetchServiceRequest, context: _Context) -> pb.FetchServiceResponse:
         job = await self._job(request.service, context)
-        answer = pb.FetchServiceResponse(bundle=await self._database.read(partial(services.fetch, job.job_id)))
+        answer = pb.FetchServiceResponse(bundle=await self._database.read(partial(store.fetch, job.job_id)))
         answer.job.manifest = job.manifest
         if (handed := await self._job_requests.handed(job, always=True)) is not None:
             answer.job.certificate = handed.certificate
@@ -107,7 +107,7 @@ class AgentsService(rpc.ServicesServicer):
         try:
             return GetJobDataResponse(data=await self._job_requests.releases.grants.inputs(facts_of(job).manifest))
         except (RefusedError, StateError) as error:
-            await self._database.write(partial(places.refused, job.job_id, peer_of(context).name, in_words(error)))
+            await self._database.write(partial(agents.refused, job.job_id, peer_of(context).name, in_words(error)))
             raise
 
     async def Release(self, request: pb.ServiceReleaseRequest, context: _Context) -> AsyncIterator[AnswerEvent]:
@@ -116,7 +116,7 @@ class AgentsService(rpc.ServicesServicer):
         await job_requests.withdrawals.check_worker(job, asked.evidence)
         listening = self._now() >= self._started + _LISTEN_SECONDS
         await self._database.write(
-            partial(places.take_place, job.job_id, agent, self._now(), reports=request.reports, listening=listening)
+            partial(agents.take_place, job.job_id, agent, self._now(), reports=request.reports, listening=listening)
         )
         releases, is_leased = job_requests.releases, False
         until = self._now() + facts_of(job).manifest.service.lease_seconds
@@ -137,30 +137,30 @@ class AgentsService(rpc.ServicesServicer):
                     elif not is_leased:
                         shares.add(arrival.custodian)
                         if is_leased := all(each.is_qualified(shares) for each in rules):
-                            await self._database.write(partial(places.leased, job.job_id, agent, until))
+                            await self._database.write(partial(agents.leased, job.job_id, agent, until))
                     yield event
         except KeyquorumError as error:
             why = by_custodian(refusals) or in_words(error)
-            await self._database.write(partial(places.refused, job.job_id, agent, why))
+            await self._database.write(partial(agents.refused, job.job_id, agent, why))
             if not refusals:  # otherwise the agent explains the answers itself
                 raise
         else:
             if not is_leased:
                 why = by_custodian(refusals) or "no quorum of its data's epoch is left"
-                await self._database.write(partial(places.refused, job.job_id, agent, why))
+                await self._database.write(partial(agents.refused, job.job_id, agent, why))
         finally:
             job_requests.quarantine.judge(verdicts)
 
     async def Stay(self, request: pb.StayRequest, context: _Context) -> pb.StayResponse:
         check(JOB_ID, request.service_id, "id of a service")
         agent = _agent(request.instance, context)
-        stay = partial(places.stay, request.service_id, agent, self._now(), starting=request.starting)
+        stay = partial(agents.stay, request.service_id, agent, self._now(), starting=request.starting)
         return await self._database.write(stay)
 
     async def Leave(self, request: pb.LeaveServiceRequest, context: _Context) -> pb.LeaveServiceResponse:
         check(JOB_ID, request.service_id, "id of a service")
         agent = _agent(request.instance, context)
-        await self._database.write(partial(places.leave, request.service_id, agent, why=request.why, now=self._now()))
+        await self._database.write(partial(agents.leave, request.service_id, agent, why=request.why, now=self._now()))
         return pb.LeaveServiceResponse()
 
     async def _require_owner(self, name: str, signer: PublicIdentity) -> None:
@@ -169,10 +169,10 @@ class AgentsService(rpc.ServicesServicer):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the service's signer is not {name}", actual=signer.fingerprint)
 
     async def _owner_of(self, service_id: str, context: _Context) -> PublicIdentity:
-        return await self._database.read(partial(services.owner_of, peer_of(context).name, service_id))
+        return await self._database.read(partial(store.owner_of, peer_of(context).name, service_id))
 
     async def _job(self, reference: str, context: _Context) -> StoredJob:
-        return await self._database.read(partial(services.as_job, reference, peer_of(context).name, self._now()))
+        return await self._database.read(partial(store.as_job, reference, peer_of(context).name, self._now()))
 
 
 def _agent(instance: str, context: _Context) -> str:

@@ -7,15 +7,15 @@ from typing import Final
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import kept_headers
-from keyquorum_coordinator.jobs.places import describe
-from keyquorum_coordinator.jobs.stored.moves import check_quarantine
+from keyquorum_coordinator.data import retained_headers
 from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.jobs.stored.row_updates import check_quarantine
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.services.agents import describe
+from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.generations import generation_of
-from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -31,7 +31,9 @@ _PAGE: Final = 10
 def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, session: Session) -> pb.StoredService:
     """Store a service. Raises ``QUOTA``."""
     own = ServiceRow.owner == new.owner
-    things.delete_all(session, things.SERVICE, own, ServiceRow.revoked, ServiceRow.not_after < now - _KEPT_SECONDS)
+    durable_objects.delete_all(
+        session, durable_objects.SERVICE, own, ServiceRow.revoked, ServiceRow.not_after < now - _KEPT_SECONDS
+    )
     row = session.get(ServiceRow, new.job_id)
     if row is None:
         if session.execute(select(func.count()).where(own, ~ServiceRow.revoked)).scalar_one() >= _MAX_SERVICES:
@@ -55,7 +57,7 @@ def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, sess
             bundle=request.bundle,
         )
         session.add(row)
-        things.changed(session, things.SERVICE, row.service_id)
+        durable_objects.changed(session, durable_objects.SERVICE, row.service_id)
     return _message(row, now, session)
 
 
@@ -68,15 +70,15 @@ def page(owner: str, after: int, now: int, session: Session) -> pb.ListServicesR
 def scale(owner: str, service_id: str, replicas: int, now: int, session: Session) -> pb.StoredService:
     row = _owned(owner, service_id, session)
     row.replicas = replicas
-    things.changed(session, things.SERVICE, service_id)
+    durable_objects.changed(session, durable_objects.SERVICE, service_id)
     return _message(row, now, session)
 
 
 def revoke(owner: str, service_id: str, session: Session) -> None:
     row = _owned(owner, service_id, session)
     row.revoked, row.bundle = True, b""
-    things.changed(session, things.SERVICE, service_id)
-    kept_headers.forget([service_id], session)
+    durable_objects.changed(session, durable_objects.SERVICE, service_id)
+    retained_headers.forget([service_id], session)
 
 
 def owner_of(owner: str, service_id: str, session: Session) -> PublicIdentity:

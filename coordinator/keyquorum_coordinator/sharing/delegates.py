@@ -18,7 +18,7 @@ from grpc_status import rpc_status
 
 from keyquorum_coordinator.api.certificates import load_authority
 from keyquorum_coordinator.config import CoordinatorConfig, Trust
-from keyquorum_coordinator.ledger.teams import Teams
+from keyquorum_coordinator.sharing.teams import Teams
 from keyquorum_core import workloads
 from keyquorum_core.changes.delegations import (
     ACTIONS,

@@ -11,12 +11,12 @@ from typing import Final
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ledger.teams import Teams
+from keyquorum_coordinator.sharing.teams import Teams
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_runtime.outlook.calendar import MAX_DELEGATION_ENDS, CalendarEntry, in_order
+from keyquorum_runtime.readiness.calendar import MAX_DELEGATION_ENDS, CalendarEntry, in_order
 
 _WAIT_SECONDS: Final = 1.0
 _SETTLED_SECONDS: Final = 60

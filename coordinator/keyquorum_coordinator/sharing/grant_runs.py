@@ -10,8 +10,8 @@ from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.entries.types import Run
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.leaves.types import Run
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import custodian_pb2 as pb

@@ -11,11 +11,11 @@ from typing import Final
 from sqlalchemy import func, or_, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import catalogue, kept_headers
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.data import catalogue, retained_headers
+from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.sealing_tables import GrantRow
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant, needs_grant, no_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
@@ -71,7 +71,9 @@ class Grants:
 
         def store(session: Session) -> None:
             own = GrantRow.owner == caller
-            things.delete_all(session, things.GRANT, own, GrantRow.not_after < int(self._clock()) - _KEPT_SECONDS)
+            durable_objects.delete_all(
+                session, durable_objects.GRANT, own, GrantRow.not_after < int(self._clock()) - _KEPT_SECONDS
+            )
             if session.get(GrantRow, grant.id) is not None:
                 return
             if session.execute(select(func.count()).where(own)).scalar_one() >= _MAX_GRANTS:
@@ -87,7 +89,7 @@ class Grants:
                     revoked=False,
                 )
             )
-            things.changed(session, things.GRANT, grant.id)
+            durable_objects.changed(session, durable_objects.GRANT, grant.id)
 
         await self._database.write(store)
         return grant.id
@@ -109,7 +111,7 @@ class Grants:
                     Reason.NOT_FOUND, "you have made no such grant", next_step="See `keyquorum grant list`."
                 )
             row.revoked = True
-            things.changed(session, things.GRANT, grant_id)
+            durable_objects.changed(session, durable_objects.GRANT, grant_id)
 
         await self._database.write(mark)
 
@@ -148,7 +150,7 @@ class Grants:
                 if manifest.options.service is None
                 else "Push the same file again. For other data, run `keyquorum service update DIR` after the push.",
             )
-        stored = kept_headers.find(manifest, digest, session) or stored
+        stored = retained_headers.find(manifest, digest, session) or stored
         header = DataSetHeader.open(stored)
         require_usable(header, manifest)
         is_foreign = needs_grant(header, manifest.owner, manifest.owner_identity, manifest.delegate)

@@ -9,8 +9,8 @@ from sqlalchemy import delete
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
-from keyquorum_coordinator.storage.plain import SqlTransaction
-from keyquorum_coordinator.storage.review_tables import HeldRow
+from keyquorum_coordinator.sharing.review_tables import HeldRow
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction
 from keyquorum_core.datasets.review import Lock, read_start
 
 _DECISIONS = "SELECT decision FROM held_results WHERE job_id = ? AND reader = ?"

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.ledger.teams import Teams
+from keyquorum_coordinator.sharing.teams import Teams
 from keyquorum_coordinator.storage.collateral_table import CollateralRow, key_set_audience, stored_key_set
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.errors import KeyquorumError

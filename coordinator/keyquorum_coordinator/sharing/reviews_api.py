@@ -17,14 +17,14 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.api.messages import outcome_message
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.jobs.stored.held import decisions_for, lock_of
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.jobs.stored.states import FINAL
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.sharing.held_results import decisions_for, lock_of
+from keyquorum_coordinator.sharing.review_tables import GrantRequestRow, HeldRow, MailboxRow
 from keyquorum_coordinator.storage.database import JobRow
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.index.things import DurableKind
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.index.durable_objects import DurableKind
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_coordinator.storage.review_tables import GrantRequestRow, HeldRow, MailboxRow
 from keyquorum_core.datasets.request import PART_BYTES, REQUEST_SECONDS, GrantRequest, Mailbox
 from keyquorum_core.datasets.review import ReviewDecision
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
@@ -74,7 +74,7 @@ class ReviewsService(rpc.ReviewsServicer):
         if is_other and await heirs.is_stranger(me, signer):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the signer of this key is not {me}", actual=signer)
         row = MailboxRow(owner=me, envelope=request.envelope)
-        await self._change(things.MAILBOX, me, lambda session: session.merge(row))
+        await self._change(durable_objects.MAILBOX, me, lambda session: session.merge(row))
         return pb.ReviewDone()
 
     async def GetMailbox(self, request: pb.ReviewId, context: _Context) -> pb.ReviewDocument:
@@ -113,7 +113,7 @@ class ReviewsService(rpc.ReviewsServicer):
             row.size, row.stored, row.decision, row.not_after = asked.code_size, 0, b"", now + REQUEST_SECONDS
             session.add(row)
 
-        await self._change(things.REQUEST, asked.id, enter)
+        await self._change(durable_objects.REQUEST, asked.id, enter)
         return pb.ReviewDone()
 
     async def WritePart(self, request: pb.ReviewPart, context: _Context) -> pb.ReviewDone:
@@ -121,7 +121,7 @@ class ReviewsService(rpc.ReviewsServicer):
         if row is None or row.decision:
             raise _missing()
         if request.offset < row.stored:  # a repeated call
-            await self._job_requests.records.save_if_changed(things.REQUEST, request.id)
+            await self._job_requests.records.save_if_changed(durable_objects.REQUEST, request.id)
             return pb.ReviewDone()
         size = min(PART_BYTES, row.size - row.stored)
         if request.offset != row.stored or len(request.data) != size or not size:
@@ -129,7 +129,7 @@ class ReviewsService(rpc.ReviewsServicer):
         await stored(self._objects.put, f"requests/{request.id}/{request.offset}", request.data)
         same = update(GrantRequestRow).filter_by(request_id=request.id, stored=request.offset)
         further = same.values(stored=request.offset + size)
-        await self._change(things.REQUEST, request.id, lambda session: session.execute(further))
+        await self._change(durable_objects.REQUEST, request.id, lambda session: session.execute(further))
         if await self._request(request.id) is None:  # it was withdrawn meanwhile, so no quota counts this part
             await self._remove(request.id)
         return pb.ReviewDone()
@@ -221,7 +221,7 @@ class ReviewsService(rpc.ReviewsServicer):
             )
         if row is not None:
             await stored(self._objects.clear, f"requests/{request.id}")
-        kind = things.JOB if row is None else things.REQUEST
+        kind = durable_objects.JOB if row is None else durable_objects.REQUEST
         await self._change(kind, request.id, lambda session: session.execute(table.values(decision=envelope)))
         return pb.ReviewDone()
 
@@ -241,12 +241,12 @@ class ReviewsService(rpc.ReviewsServicer):
     async def _remove(self, request_id: str) -> None:
         await stored(self._objects.clear, f"requests/{request_id}")
         removal = delete(GrantRequestRow).filter_by(request_id=request_id)
-        await self._change(things.REQUEST, request_id, lambda session: session.execute(removal))
+        await self._change(durable_objects.REQUEST, request_id, lambda session: session.execute(removal))
 
     async def _change(self, kind: DurableKind, own_id: str, work: Callable[[Session], object]) -> None:
         def change(session: Session) -> None:
             work(session)
-            things.changed(session, kind, own_id)
+            durable_objects.changed(session, kind, own_id)
 
         await self._database.write(change)
         await self._job_requests.records.save(kind, own_id)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from sqlalchemy import ColumnElement, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs import services
-from keyquorum_coordinator.storage.data_tables import DataSetRow
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.sealing_tables import GrantRow
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.services import store
+from keyquorum_coordinator.services.tables import ServiceRow
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.changes.owners import (
     DataSetValue,
     ServiceValue,
@@ -63,7 +63,7 @@ def mark_grants(
         elif identity is not None:
             row.revoked = state.newest(ended(identity, row.grant_id)) is not None
         if row.revoked:
-            things.changed(session, things.GRANT, row.grant_id)
+            durable_objects.changed(session, durable_objects.GRANT, row.grant_id)
 
 
 def mark_services(session: Session, state: LedgerState, which: ColumnElement[bool]) -> None:
@@ -74,7 +74,7 @@ def mark_services(session: Session, state: LedgerState, which: ColumnElement[boo
         if not manifest.service.listed:
             marks.append(withdrawn(manifest.owner_identity, manifest.owner, manifest.service.name))
         if any(map(state.newest, marks)):
-            services.revoke(manifest.owner, service_id, session)
+            store.revoke(manifest.owner, service_id, session)
 
 
 def _has_ended(grant: Grant, header: DataSetHeader, state: LedgerState) -> bool:

@@ -13,7 +13,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.contents import ChangeContents
-from keyquorum_coordinator.ledger.heirs import NameHolder, NameHolders
+from keyquorum_coordinator.sharing.transfers import NameHolder, NameHolders
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.collateral_table import stored_key_set
 from keyquorum_coordinator.storage.database import Database

@@ -42,7 +42,7 @@ from keyquorum_coordinator.storage.engine import (
     watch_server,
     writing,
 )
-from keyquorum_coordinator.storage.plain import SqlTransaction, run_plain, run_single
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, run_plain, run_single
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError

@@ -6,7 +6,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import Database, RosterRow
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.operators.previous_rules import PreviousRule, previous_rules
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import earlier_rosters
@@ -17,7 +17,7 @@ def keep_roster(session: Session, roster: Roster, envelope: bytes) -> None:
     """Store the current roster, or an earlier one."""
     if session.get(RosterRow, roster.digest) is None:
         session.add(RosterRow(digest=roster.digest, version=roster.version, envelope=envelope))
-        things.changed(session, things.ROSTER, roster.digest)
+        durable_objects.changed(session, durable_objects.ROSTER, roster.digest)
 
 
 def later_digests(session: Session, current: Roster) -> set[str]:

@@ -10,7 +10,7 @@ from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session, class_mapper
 
 from keyquorum_coordinator.storage.database import Base
-from keyquorum_coordinator.storage.plain import SqlTransaction, marks
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, marks
 
 R = TypeVar("R", bound=Base)
 

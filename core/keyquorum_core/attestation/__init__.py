@@ -13,7 +13,7 @@
 - ``roots``: the vendors' root keys
 - ``findings``: the result of each check
 - ``identities``: the hardware in a document, without verification
-- ``naming``: what a document claims, without verification
+- ``unverified_hardware``: what a document claims, without verification
 - ``development``: makes SEV-SNP evidence for machines without a TEE
 - ``formats``: file formats that several vendors use
 - ``sev_snp``: AMD SEV-SNP

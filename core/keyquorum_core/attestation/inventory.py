@@ -18,7 +18,7 @@ from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Final
 
-from keyquorum_core.attestation.formats.reference_members import bad
+from keyquorum_core.attestation.formats.reference_fields import bad
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from keyquorum_core.attestation.formats.reference_members import bad, unique
+from keyquorum_core.attestation.formats.reference_fields import bad, unique
 from keyquorum_core.encoding.strict_json import Fields
 
 WORKER: Final = "worker"

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from keyquorum_core.attestation.formats.jwt import CURVES, MAX_TOKEN, Key, WebToken
-from keyquorum_core.attestation.formats.reference_members import bad, one_of
+from keyquorum_core.attestation.formats.reference_fields import bad, one_of
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, RefusedError

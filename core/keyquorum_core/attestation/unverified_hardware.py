@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem
 from keyquorum_core.attestation.evidence_type import load_type, unwrapped
-from keyquorum_core.attestation.formats.claimed_roots import pem_certificates
+from keyquorum_core.attestation.formats.unverified_roots import pem_certificates
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 

@@ -3,6 +3,6 @@
 - ``file``: the encrypted, signed file
 - ``records``: the records in it
 - ``checks``: verifies a backup without restoring it
-- ``testimony``: what other custodians state to a restored one
-- ``testimony_checks``: what a restored custodian concludes from their statements
+- ``recovery_statements``: what other custodians state to a restored one
+- ``recovery_statement_checks``: what a restored custodian concludes from their statements
 """

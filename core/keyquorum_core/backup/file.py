@@ -26,7 +26,8 @@ from keyquorum_core.backup.records import BackupBodyRecord, read_records, write_
 from keyquorum_core.crypto.hpke import RecipientKey, check_public, seal
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, Unverified, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import MAX_EPOCHS, SHA256_HEX
+from keyquorum_core.encoding.record_fields import (
     Cluster,
     Count,
     CustodianId,
@@ -45,7 +46,6 @@ from keyquorum_core.encoding.members import (
     texts,
     write_members,
 )
-from keyquorum_core.encoding.names import MAX_EPOCHS, SHA256_HEX
 from keyquorum_core.encoding.streams import ByteSink, ByteSource, fill, write_all
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import transcript

@@ -1,8 +1,8 @@
 """Evaluates the other custodians' testimonies to a restored custodian (docs/spec/backup.md).
 
 The coordinator can hold back testimonies, and an unqualified set of custodians can lie. So the custodian needs enough
-testimonies that every deciding set has an honest member among their authors (:mod:`keyquorum_core.deciding`). Then one
-of the authors took part in every decision.
+testimonies that every deciding set has an honest member among their authors (:mod:`keyquorum_core.commit_quorums`).
+Then one of the authors took part in every decision.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.backup.testimony import (
+from keyquorum_core.backup.recovery_statements import (
     MAX_TESTIMONY,
     NONCE_LIFETIME,
     TESTIMONY_SKEW,
@@ -21,8 +21,8 @@ from keyquorum_core.backup.testimony import (
     RecoveryStatement,
 )
 from keyquorum_core.ceremony.plan import MAX_SKIPPED
+from keyquorum_core.commit_quorums import meets_commit_quorums
 from keyquorum_core.crypto.signing import Unverified, peek_type
-from keyquorum_core.deciding import meets_commit_quorums
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum

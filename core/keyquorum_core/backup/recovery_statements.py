@@ -2,7 +2,7 @@
 
 A backup has only what a custodian knew at one moment. Before a restored custodian serves anything, it asks the other
 custodians what has happened since. Each signs what it knows of epochs, documents and the ledger, in answer to a new
-nonce. :mod:`keyquorum_core.backup.testimony_checks` evaluates the answers.
+nonce. :mod:`keyquorum_core.backup.recovery_statement_checks` evaluates the answers.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from typing import Annotated, Final
 
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER, SHA256_HEX
+from keyquorum_core.encoding.record_fields import (
     Bool,
     CustodianId,
     FieldKind,
@@ -29,7 +30,6 @@ from keyquorum_core.encoding.members import (
     text,
     write_members,
 )
-from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER, SHA256_HEX
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.times import moment

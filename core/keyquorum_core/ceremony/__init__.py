@@ -9,6 +9,6 @@
 - ``destroy``: the messages of *destroy*
 - ``checks``: which custodians must take part, and what they must agree on
 - ``key_policy``: lease, rotation and retention of a key
-- ``harmless``: the changes to a key that one operator may order alone
+- ``single_operator_changes``: the changes to a key that one operator may order alone
 - ``certified``: verifies epoch certificates
 """

@@ -23,7 +23,7 @@ from keyquorum_core.ceremony.make import (
 )
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import CeremonyKind
-from keyquorum_core.deciding import decisions, is_commit_quorum
+from keyquorum_core.commit_quorums import decisions, is_commit_quorum
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.quorum import Quorum
 

@@ -15,7 +15,7 @@ from typing import ClassVar, Final
 from keyquorum_core.ceremony.make import refused, require_same
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.statements import CeremonyStatement, SeedCount
-from keyquorum_core.encoding.members import Time
+from keyquorum_core.encoding.record_fields import Time
 
 CONSENT_TYPE: Final = "application/vnd.keyquorum.destruction-consent.v1+json"
 DESTRUCTION_RECEIPT_TYPE: Final = "application/vnd.keyquorum.destruction-receipt.v1+json"

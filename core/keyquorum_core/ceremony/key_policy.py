@@ -13,8 +13,16 @@ from dataclasses import dataclass
 from dataclasses import fields as fields_of
 from typing import Annotated, Final
 
-from keyquorum_core.encoding.members import TRUE, Bool, check_members, integer, optional, read_members, write_members
 from keyquorum_core.encoding.names import within
+from keyquorum_core.encoding.record_fields import (
+    TRUE,
+    Bool,
+    check_members,
+    integer,
+    optional,
+    read_members,
+    write_members,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import MAX_CUSTODIANS

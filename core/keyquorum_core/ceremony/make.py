@@ -32,7 +32,15 @@ from keyquorum_core.ceremony.plan import MAX_PLAN, CeremonyPlan
 from keyquorum_core.ceremony.statements import CeremonyStatement, Digests
 from keyquorum_core.derivation import hkdf_sha256
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import FieldKind, hexes, sequence, string, take_members, when_read, write_members
+from keyquorum_core.encoding.record_fields import (
+    FieldKind,
+    hexes,
+    sequence,
+    string,
+    take_members,
+    when_read,
+    write_members,
+)
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import H, H_each, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError

@@ -20,8 +20,9 @@ from typing import Annotated, Final
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, REBUILDING, CeremonyKind
 from keyquorum_core.crypto.signing import PublicIdentity, open_multi, peek_payload, sign_many
-from keyquorum_core.encoding import jcs, members
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding import jcs, record_fields
+from keyquorum_core.encoding.names import CUSTODIAN_ID, check
+from keyquorum_core.encoding.record_fields import (
     Cluster,
     KeyId,
     Sha256,
@@ -35,7 +36,6 @@ from keyquorum_core.encoding.members import (
     text,
     write_members,
 )
-from keyquorum_core.encoding.names import CUSTODIAN_ID, check
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.quorum import Quorum, load_quorum_document
@@ -87,7 +87,7 @@ def _write_quorum(quorum: Quorum) -> dict[str, object]:
     }
 
 
-_QUORUM: Final = members.FieldKind(
+_QUORUM: Final = record_fields.FieldKind(
     "a quorum", lambda value: isinstance(value, Quorum), _read_quorum, _write_quorum, is_inline=True
 )
 

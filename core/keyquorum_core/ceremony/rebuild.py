@@ -28,8 +28,8 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.statements import CeremonyStatement, PublicKey, SeedCount
 from keyquorum_core.ceremony.states import PLAN_SKEW
 from keyquorum_core.crypto.hpke import MAX_PUBLIC, RecipientKey, seal
-from keyquorum_core.encoding.members import CustodianId, FieldKind, Sha256, Time
 from keyquorum_core.encoding.names import CUSTODIAN_ID, check, within
+from keyquorum_core.encoding.record_fields import CustodianId, FieldKind, Sha256, Time
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError

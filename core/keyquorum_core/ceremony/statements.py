@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import Annotated, Self, TypeAlias
 
 from keyquorum_core.crypto.hpke import MAX_PUBLIC
-from keyquorum_core.encoding.members import CustodianId, FieldKind, JsonRecord, Sha256, binary, integer
 from keyquorum_core.encoding.names import CUSTODIAN_ID, SHA256_HEX
+from keyquorum_core.encoding.record_fields import CustodianId, FieldKind, JsonRecord, Sha256, binary, integer
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import MAX_CUSTODIANS, MAX_SEEDS_EACH

@@ -10,11 +10,11 @@
 - ``epochs``: the changes about keys: certificates and erasures
 - ``cancellations``: how a ceremony is cancelled for good
 - ``handover``: how a custodian's renewed keys take the place of its old ones
-- ``standing``: which owners the operators have revoked, and which names they gave again
+- ``derived_entries``: which owners the operators have revoked, and which names they gave again
 - ``operators_lists``: the rules for the lists that set those marks
 - ``waiting``: changes that take effect only after a waiting period
 - ``transfers``: how an owner's name passes to an heir
-- ``decided``: a custodian's word that a roster is decided
+- ``commit_declarations``: a custodian's word that a roster is decided
 - ``statement``: what a custodian signs about its state
 - ``agreement``: what follows from the statements of several custodians
 - ``real_epochs``: whether an epoch's certificate is real

@@ -9,8 +9,8 @@ from keyquorum_core.changes.owner_value import OwnerValue
 from keyquorum_core.changes.state import Effect, LedgerState, require_in_time, require_predecessor, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.encoding.members import Sha256, Time, binary, string, text, texts
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
+from keyquorum_core.encoding.record_fields import Sha256, Time, binary, string, text, texts
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 from keyquorum_core.changes.state import Effect, LedgerState, roster_in_force, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.encoding.members import Bool, check_members, read_members, text, write_members
+from keyquorum_core.encoding.record_fields import Bool, check_members, read_members, text, write_members
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin, verify_bulletin

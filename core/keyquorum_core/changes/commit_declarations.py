@@ -11,7 +11,7 @@ from typing import Final
 from keyquorum_core.changes.state import Effect, LedgerState, verify_signed_declaration
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.encoding.members import Sha256, check_members, read_members, write_members
+from keyquorum_core.encoding.record_fields import Sha256, check_members, read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster

@@ -9,14 +9,15 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, ClassVar, Final, NamedTuple
 
 from keyquorum_core.attestation.formats.jwt import WebToken
+from keyquorum_core.changes.derived_entries import first_named, renamed
 from keyquorum_core.changes.owner_value import OwnerValue, ended
-from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import Effect, LedgerState, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate, delegate_digest
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     Time,
     check_members,
     one_of,
@@ -27,7 +28,6 @@ from keyquorum_core.encoding.members import (
     texts,
     write_members,
 )
-from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 

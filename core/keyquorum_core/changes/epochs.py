@@ -21,7 +21,7 @@ from keyquorum_core.changes.cancellations import (
     consent_topic,
     require_not_cancelled,
 )
-from keyquorum_core.changes.standing import REVOKED_POLICIES, require_roster_not_revoked, revoked_roster
+from keyquorum_core.changes.derived_entries import REVOKED_POLICIES, require_roster_not_revoked, revoked_roster
 from keyquorum_core.changes.state import (
     Effect,
     LedgerState,
@@ -31,7 +31,8 @@ from keyquorum_core.changes.state import (
     value_of_topic,
 )
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import KEY_ID, MAX_INTEGER, check
+from keyquorum_core.encoding.record_fields import (
     KeyId,
     Sha256,
     check_members,
@@ -41,7 +42,6 @@ from keyquorum_core.encoding.members import (
     text,
     write_members,
 )
-from keyquorum_core.encoding.names import KEY_ID, MAX_INTEGER, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.legacy.epoch_lists import old_key

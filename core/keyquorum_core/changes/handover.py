@@ -11,7 +11,7 @@ from typing import Annotated, Final
 from keyquorum_core.changes.state import Effect
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
-from keyquorum_core.encoding.members import read_members, write_members
+from keyquorum_core.encoding.record_fields import read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster

@@ -6,7 +6,14 @@ import hashlib
 from collections.abc import Iterable
 from contextlib import suppress
 
-from keyquorum_core.changes.standing import REVOKED_POLICIES, Standing, first_named, renamed, revoked, revoked_roster
+from keyquorum_core.changes.derived_entries import (
+    REVOKED_POLICIES,
+    Standing,
+    first_named,
+    renamed,
+    revoked,
+    revoked_roster,
+)
 from keyquorum_core.changes.state import InForce, LedgerState, value_of_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError

@@ -11,14 +11,14 @@ from keyquorum_core.changes.state import Effect, LedgerState, require_in_time, r
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     check_members,
     optional,
     read_members,
     text,
     write_members,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin

@@ -21,7 +21,8 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import is_complete
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import REGIONS
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import JOB_ID, KEY_ID, PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     TRUE,
     KeyId,
     Time,
@@ -33,7 +34,6 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import JOB_ID, KEY_ID, PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice

@@ -11,13 +11,22 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
-from keyquorum_core.changes import cancellations, decided, epochs, handover, operators_lists, owners, transfers, waiting
+from keyquorum_core.changes import (
+    cancellations,
+    commit_declarations,
+    epochs,
+    handover,
+    operators_lists,
+    owners,
+    transfers,
+    waiting,
+)
 from keyquorum_core.changes.state import Effect, LedgerState, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic, document_topic
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.transcript import H
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.legacy import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import (
     CHANGE_TYPE,
@@ -149,8 +158,8 @@ def _name_bulletin(content: bytes) -> Named:
         return Named(transfers.Acceptance.read(change).topic, change.digest)
     if change.kind == waiting.KIND:
         return Named(waiting.Waited.read(change).topic, change.digest)
-    if change.kind == decided.KIND:
-        return Named(decided.CommitDeclaration.read(change).topic, change.digest)
+    if change.kind == commit_declarations.KIND:
+        return Named(commit_declarations.CommitDeclaration.read(change).topic, change.digest)
     return Named(operators_topic(change), change.digest)
 
 
@@ -179,8 +188,8 @@ def _judge_bulletin(content: bytes, state: LedgerState) -> Effect:
         return transfers.judge_acceptance(content, state)
     if change.kind == waiting.KIND:
         return waiting.judge_waited(content, state, WHEN_OVER)
-    if change.kind == decided.KIND:
-        return decided.judge_committed(content, state)
+    if change.kind == commit_declarations.KIND:
+        return commit_declarations.judge_committed(content, state)
     return _judge_operators(content, change, state)
 
 

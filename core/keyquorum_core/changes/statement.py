@@ -9,7 +9,8 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signed_record import SignedRecord
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX
+from keyquorum_core.encoding.record_fields import (
     Bool,
     Count,
     JsonRecord,
@@ -24,7 +25,6 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX
 
 STATEMENT_TYPE: Final = "application/vnd.keyquorum.statement.v1+json"
 MAX_ATTACHED: Final = 30 << 20

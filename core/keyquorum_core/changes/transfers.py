@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeAlias, TypeVar, cast
 
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.standing import (
+from keyquorum_core.changes.derived_entries import (
     first_named,
     renamed,
     require_not_revoked,
@@ -33,8 +33,8 @@ from keyquorum_core.changes.state import (
 )
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import Bool, Sha256, check_members, read_members, text, write_members
 from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import Bool, Sha256, check_members, read_members, text, write_members
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin

@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from keyquorum_core.changes.standing import revoked
+from keyquorum_core.changes.derived_entries import revoked
 from keyquorum_core.changes.state import Effect, InForce, LedgerState, roster_in_force, verify_signed_declaration
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.encoding.members import Sha256, check_members, read_members, write_members
+from keyquorum_core.encoding.record_fields import Sha256, check_members, read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin

@@ -6,7 +6,8 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     CustodianId,
     binary,
     check_members,
@@ -15,7 +16,6 @@ from keyquorum_core.encoding.members import (
     records,
     text,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason
 

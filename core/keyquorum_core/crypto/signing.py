@@ -21,7 +21,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey, MLDSA65PublicKey
 
-from keyquorum_core.encoding.members import FieldKind
+from keyquorum_core.encoding.record_fields import FieldKind
 from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.encoding.transcript import H, transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import write_given, write_members
+from keyquorum_core.encoding.record_fields import write_given, write_members
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE

@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import JsonRecord, Sha256, Time, one_of, text
+from keyquorum_core.encoding.record_fields import JsonRecord, Sha256, Time, one_of, text
 from keyquorum_core.errors import Reason, RefusedError
 
 DELETION_TYPE: Final = "application/vnd.keyquorum.deletion.v1+json"

@@ -18,7 +18,8 @@ from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
 from keyquorum_core.datasets.code import NOT_COVERED_BY_V1, JobCode, code_digest, is_complete
 from keyquorum_core.datasets.header import REGIONS, DataSetHeader
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     TRUE,
     JsonRecord,
     Sha256,
@@ -30,10 +31,9 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.basics import CHANNEL, MAX_NODES
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.shared_fields import CHANNEL, MAX_NODES
 from keyquorum_core.times import moment
 
 OLDER_THAN_LEDGER: Final = "is older than this ledger, so its runs cannot be counted"

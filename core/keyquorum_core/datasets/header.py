@@ -23,7 +23,8 @@ from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
 from keyquorum_core.datasets.sealing_key import MAX_SEEDS, SealingKey
 from keyquorum_core.derivation import hkdf_sha256
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     Cluster,
     Count,
     JsonRecord,
@@ -37,7 +38,6 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 

@@ -9,7 +9,8 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     Bool,
     Cluster,
     Count,
@@ -23,7 +24,6 @@ from keyquorum_core.encoding.members import (
     table,
     text,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 
 REQUEST_TYPE: Final = "application/vnd.keyquorum.grant-request.v1+json"

@@ -16,7 +16,8 @@ from typing import Annotated, ClassVar, Final
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     Bool,
     Count,
     JobId,
@@ -29,11 +30,10 @@ from keyquorum_core.encoding.members import (
     string,
     text,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.basics import MAX_DATA_SETS
+from keyquorum_core.job.shared_fields import MAX_DATA_SETS
 from keyquorum_core.job.statements import OUTCOMES, ResultStatement
 
 HELD: Final = "the result is held for review by the data's owner"

@@ -13,13 +13,13 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, ClassVar, Final
 
+from keyquorum_core.commit_quorums import decisions, is_commit_quorum
 from keyquorum_core.crypto.hpke import RecipientKey, Suite, check_public
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.deciding import decisions, is_commit_quorum
 from keyquorum_core.derivation import context
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Cluster, CustodianId, JsonRecord, KeyId, Sha256, Time, integer
+from keyquorum_core.encoding.record_fields import Cluster, CustodianId, JsonRecord, KeyId, Sha256, Time, integer
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import H, transcript, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError

@@ -4,7 +4,7 @@
 - ``strict_json``: parses untrusted JSON
 - ``text_files``: text and TOML that people wrote
 - ``plain_yaml``: YAML without values that have two readings
-- ``members``: declares the members of JSON records
+- ``record_fields``: declares the members of JSON records
 - ``transcript``: joins values unambiguously, for hashes and keys
 - ``streams``: the interface of byte streams
 - ``names``: which names are allowed

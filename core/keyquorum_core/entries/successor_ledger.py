@@ -6,8 +6,8 @@ the last cosigned checkpoint of the old one. A reader that followed the old log 
 
 from __future__ import annotations
 
+from keyquorum_core.entries.types import SuccessorLedgerEntry
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import SuccessorLedgerEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogKeys, log_name, origin_digest
 

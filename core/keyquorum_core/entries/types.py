@@ -16,7 +16,8 @@ from dataclasses import dataclass, fields
 from typing import Annotated, ClassVar, Final, Self, TypeAlias
 
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import CUSTODIAN_ID
+from keyquorum_core.encoding.record_fields import (
     Bool,
     Count,
     JobId,
@@ -30,10 +31,9 @@ from keyquorum_core.encoding.members import (
     texts,
     write_members,
 )
-from keyquorum_core.encoding.names import CUSTODIAN_ID
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.job.basics import MAX_NODES
+from keyquorum_core.job.shared_fields import MAX_NODES
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.release import protocol
 
@@ -398,7 +398,8 @@ class ChangeEntry(LedgerEntry):
 _TYPES: Final[dict[str, type[LedgerEntry]]] = {
     leaf.TYPE: leaf
     for leaf in (
-        JobSubmitted, JobDenied, TelemetryEntry, ResultEntry, Ceremony, RosterInUseEntry, RevocationEntry, DrillEntry, AlarmEntry, SuccessorLedgerEntry, Run,
+        JobSubmitted, JobDenied, TelemetryEntry, ResultEntry, Ceremony, RosterInUseEntry,
+        RevocationEntry, DrillEntry, AlarmEntry, SuccessorLedgerEntry, Run,
         ChangeEntry,
     )
 }  # fmt: skip

@@ -2,7 +2,7 @@
 
 - ``manifest``: the signed description of a job
 - ``private``: the part of a manifest that only owner and worker read
-- ``basics``: its id, and what key requests and leaves share with it
+- ``shared_fields``: its id, and what key requests and leaves share with it
 - ``job_name``: the encrypted name of a job
 - ``file_hash``: the digests of its files
 - ``options``: the optional members of a manifest
@@ -16,7 +16,7 @@
 - ``provenance``: signed statements about prepared data
 - ``statements``: the owner's and the worker's signed statements about a job
 - ``candidates``: a job's possible keys while custodians contradict each other
-- ``interim``: checkpoints and live logs
+- ``live_artifacts``: checkpoints and live logs
 - ``ranks``: what the machines of one job tell each other
 - ``telemetry``: the worker's encrypted reports
 """

@@ -12,7 +12,15 @@ from dataclasses import dataclass, field
 from typing import Annotated, Final
 
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Bool, Sha256, binary, check_members, integer, read_members, write_members
+from keyquorum_core.encoding.record_fields import (
+    Bool,
+    Sha256,
+    binary,
+    check_members,
+    integer,
+    read_members,
+    write_members,
+)
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from typing import Annotated
 
 from keyquorum_core.derivation import Combination, DerivedKey, hkdf_sha256, key_check
-from keyquorum_core.encoding.members import check_members, text, texts
 from keyquorum_core.encoding.names import CUSTODIAN_ID
+from keyquorum_core.encoding.record_fields import check_members, text, texts
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.quorum import MAX_CUSTODIANS
 

@@ -28,7 +28,7 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import KEY_BYTES
-from keyquorum_core.job.basics import DATA_PURPOSE
+from keyquorum_core.job.shared_fields import DATA_PURPOSE
 
 MAGIC: Final = b"keyquorum-data-v1\n"
 UNCONFIRMED_MAGIC: Final = b"keyquorum-data-v2\n"

@@ -10,7 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX
+from keyquorum_core.encoding.record_fields import (
     Cluster,
     JsonRecord,
     KeyId,
@@ -20,7 +21,6 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import moment

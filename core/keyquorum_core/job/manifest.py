@@ -24,7 +24,8 @@ from keyquorum_core.crypto.signing import (
     sign,
 )
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, is_printable
+from keyquorum_core.encoding.record_fields import (
     Count,
     FieldKind,
     KeyId,
@@ -45,17 +46,16 @@ from keyquorum_core.encoding.members import (
     write_given,
     write_members,
 )
-from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, is_printable
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.job.attachments import PRIVATE, SECRETS, SOFTWARE, ZSTD_SUFFIX
-from keyquorum_core.job.basics import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.job.file_hash import BLAKE3
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance
 from keyquorum_core.job.service import MAX_SERVICE_LIFETIME, Service
+from keyquorum_core.job.shared_fields import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.job.statements import (
     OPENING_TYPE,
     OUTCOMES,

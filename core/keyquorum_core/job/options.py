@@ -11,7 +11,8 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
+from keyquorum_core.encoding.record_fields import (
     Bool,
     FieldKind,
     binary,
@@ -22,10 +23,9 @@ from keyquorum_core.encoding.members import (
     texts,
     write_given,
 )
-from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.basics import ANYWHERE, CHANNEL, EGRESS, MAX_DATA_SETS, MAX_NODES
 from keyquorum_core.job.service import SERVICE, Service
+from keyquorum_core.job.shared_fields import ANYWHERE, CHANNEL, EGRESS, MAX_DATA_SETS, MAX_NODES
 
 
 def _described(pattern: str, words: str) -> FieldKind:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final
 
-from keyquorum_core.encoding.members import JsonRecord, named, records, sequence, table, text, when_read
+from keyquorum_core.encoding.record_fields import JsonRecord, named, records, sequence, table, text, when_read
 from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader

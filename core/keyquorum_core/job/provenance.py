@@ -13,7 +13,8 @@ from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import SHA256_HEX, is_printable
+from keyquorum_core.encoding.record_fields import (
     Count,
     FieldKind,
     JsonRecord,
@@ -26,7 +27,6 @@ from keyquorum_core.encoding.members import (
     texts,
     write_members,
 )
-from keyquorum_core.encoding.names import SHA256_HEX, is_printable
 from keyquorum_core.encoding.strict_json import Fields
 
 PROVENANCE_TYPE: Final = "application/vnd.keyquorum.provenance.v1+json"

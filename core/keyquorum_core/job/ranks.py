@@ -13,12 +13,12 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.derivation import DerivedKey, context, hkdf_sha256
-from keyquorum_core.encoding.members import Bool, Count, JsonRecord, Sha256, binary, integer, sequence, text
+from keyquorum_core.encoding.record_fields import Bool, Count, JsonRecord, Sha256, binary, integer, sequence, text
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
-from keyquorum_core.job.basics import MAX_NODES
-from keyquorum_core.job.interim import CHECKPOINT_KINDS
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
+from keyquorum_core.job.shared_fields import MAX_NODES
 
 MAX_SEALED_NOTE: Final = 4096
 AGREEMENT_CHECK: Final = "agreement"

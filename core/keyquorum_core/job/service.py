@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     TRUE,
     Bool,
     FieldKind,
@@ -19,7 +20,6 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 MAX_SERVICE_LIFETIME: Final = 366 * 86400

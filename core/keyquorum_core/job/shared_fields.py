@@ -6,7 +6,7 @@ import base64
 import hashlib
 from typing import Final
 
-from keyquorum_core.encoding.members import FieldKind, text, texts
+from keyquorum_core.encoding.record_fields import FieldKind, text, texts
 
 DATA_PURPOSE: Final = "data"
 KEY_PURPOSES: Final = frozenset({DATA_PURPOSE, "tokenize"})

@@ -13,7 +13,8 @@ from typing import Annotated, ClassVar, Final
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.derivation import MOST_KEYS
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import SHA256_HEX, is_printable, within
+from keyquorum_core.encoding.record_fields import (
     Bool,
     Count,
     FieldKind,
@@ -31,11 +32,10 @@ from keyquorum_core.encoding.members import (
     texts,
     write_members,
 )
-from keyquorum_core.encoding.names import SHA256_HEX, is_printable, within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.candidates import CandidateKey
+from keyquorum_core.job.shared_fields import MAX_NODES
 
 OPENING_TYPE: Final = "application/vnd.keyquorum.opening.v1+json"
 OPENING_TYPE_2: Final = "application/vnd.keyquorum.opening.v2+json"

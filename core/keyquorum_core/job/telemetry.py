@@ -17,8 +17,8 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
-from keyquorum_core.encoding.members import Bool, FieldKind, JobId, JsonRecord, Sha256, Time, integer, text
 from keyquorum_core.encoding.names import MAX_INTEGER, is_printable, within
+from keyquorum_core.encoding.record_fields import Bool, FieldKind, JobId, JsonRecord, Sha256, Time, integer, text
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import EncryptingWriter, binding, decrypt_stream
 

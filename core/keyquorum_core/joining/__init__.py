@@ -1,6 +1,6 @@
 """How members join a cluster, and which documents on the coordinator's board they accept (docs/spec/joining.md).
 
-- ``words``: fingerprints that people read to each other
+- ``fingerprint_phrase``: fingerprints that people read to each other
 - ``link``: the link to a board
 - ``request``: the public keys of someone who wants to join
 - ``sponsor``: the operator and the roster at which a new member's trust starts

@@ -14,7 +14,7 @@ from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import CLUSTER, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.joining.words import words_of
+from keyquorum_core.joining.fingerprint_phrase import words_of
 from keyquorum_core.operators.enrolment import open_card
 from keyquorum_core.operators.roster_entries import RosterCustodian
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.encoding.transcript import H
+from keyquorum_core.joining.fingerprint_phrase import words_of
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.roster import Roster
 
 _FOUNDING_SECONDS: Final = 3600

@@ -14,8 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from keyquorum_core.commit_quorums import decisions, is_commit_quorum
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.deciding import decisions, is_commit_quorum
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Cosigners, witnessed

@@ -13,8 +13,8 @@ from typing import Annotated, Final, NamedTuple
 
 from keyquorum_core.changes.state import Effect, LedgerState, roster_in_force
 from keyquorum_core.changes.topics import UPGRADED, Topic
-from keyquorum_core.encoding.members import CustodianId, Sha256, check_members, read_members, text, texts
 from keyquorum_core.encoding.names import KEY_ID
+from keyquorum_core.encoding.record_fields import CustodianId, Sha256, check_members, read_members, text, texts
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin

@@ -7,12 +7,12 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, sign
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     Cluster,
     JsonRecord,
     text,
 )
-from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import KeyquorumError
 
 _REVOCATION_TYPE: Final = "application/vnd.keyquorum.grant-revocation.v1+json"

@@ -9,6 +9,8 @@ MODULES: Final = {
     "keyquorum_core.attestation.formats.firmware_image": "keyquorum_core.offline.measure.firmware_image",
     "keyquorum_core.attestation.formats.firmware_volumes": "keyquorum_core.offline.measure.firmware_volumes",
     "keyquorum_core.attestation.formats.pe_image": "keyquorum_core.offline.measure.pe_image",
+    "keyquorum_core.attestation.formats.reference_members": "keyquorum_core.attestation.formats.reference_fields",
+    "keyquorum_core.attestation.naming": "keyquorum_core.attestation.unverified_hardware",
     "keyquorum_core.attestation.nitro.verdict": "keyquorum_core.offline.verdicts.nitro",
     "keyquorum_core.attestation.nvidia.verdict": "keyquorum_core.offline.verdicts.nvidia",
     "keyquorum_core.attestation.sev_snp.measure": "keyquorum_core.offline.measure.sev_snp",
@@ -19,14 +21,24 @@ MODULES: Final = {
     "keyquorum_core.attestation.tpm2.measure": "keyquorum_core.offline.measure.tpm2",
     "keyquorum_core.attestation.tpm2.verdict": "keyquorum_core.offline.verdicts.tpm2",
     "keyquorum_core.attestation.verdict": "keyquorum_core.offline.verdicts.verdict",
+    "keyquorum_core.backup.testimony": "keyquorum_core.backup.recovery_statements",
+    "keyquorum_core.backup.testimony_checks": "keyquorum_core.backup.recovery_statement_checks",
     "keyquorum_core.collateral.files": "keyquorum_core.attestation.formats.collateral_files",
     "keyquorum_core.collateral.needs": "keyquorum_core.collateral.endorsing",
+    "keyquorum_core.deciding": "keyquorum_core.commit_quorums",
+    "keyquorum_core.encoding.members": "keyquorum_core.encoding.record_fields",
+    "keyquorum_core.job.interim": "keyquorum_core.job.live_artifacts",
+    "keyquorum_core.joining.words": "keyquorum_core.joining.fingerprint_phrase",
+    "keyquorum_core.leaves": "keyquorum_core.entries",
+    "keyquorum_core.leaves.continuation": "keyquorum_core.entries.successor_ledger",
     "keyquorum_core.policy.analyze": "keyquorum_core.offline.policy.analyze",
     "keyquorum_core.policy.controls": "keyquorum_core.offline.policy.controls",
     "keyquorum_core.policy.controls_cedar": "keyquorum_core.offline.policy.controls_cedar",
     "keyquorum_core.policy.controls_table": "keyquorum_core.offline.policy.controls_table",
+    "keyquorum_core.policy.kinds": "keyquorum_core.policy.equivalent_requests",
     "keyquorum_core.policy.models": "keyquorum_core.offline.policy.models",
     "keyquorum_core.policy.scenarios": "keyquorum_core.offline.policy.scenarios",
+    "keyquorum_core.policy.seat": "keyquorum_core.policy.decision_point",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_core.attestation.findings": {
@@ -37,9 +49,6 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "keyquorum_core.attestation.inventory": {
         "Machine": "keyquorum_core.attestation.inventory:InventoryMachine",
-    },
-    "keyquorum_core.attestation.naming": {
-        "Claimed": "keyquorum_core.attestation.naming:UnverifiedEvidence",
     },
     "keyquorum_core.attestation.nitro.document": {
         "Document": "keyquorum_core.attestation.nitro.document:NitroDocument",
@@ -112,6 +121,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_core.attestation.tpm2.verify": {
         "VerifiedQuote": "keyquorum_core.attestation.tpm2.verify:VerifiedTpmQuote",
     },
+    "keyquorum_core.attestation.unverified_hardware": {
+        "Claimed": "keyquorum_core.attestation.unverified_hardware:UnverifiedEvidence",
+    },
     "keyquorum_core.backup.checks": {
         "Checked": "keyquorum_core.backup.checks:CheckedBackup",
     },
@@ -122,9 +134,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_core.backup.records": {
         "Record": "keyquorum_core.backup.records:BackupBodyRecord",
     },
-    "keyquorum_core.backup.testimony": {
-        "Known": "keyquorum_core.backup.testimony:CustodianKnowledge",
-        "Testimony": "keyquorum_core.backup.testimony:RecoveryStatement",
+    "keyquorum_core.backup.recovery_statements": {
+        "Known": "keyquorum_core.backup.recovery_statements:CustodianKnowledge",
+        "Testimony": "keyquorum_core.backup.recovery_statements:RecoveryStatement",
     },
     "keyquorum_core.ceremony.make": {
         "KeptSeed": "keyquorum_core.ceremony.make:RetainedSeed",
@@ -147,6 +159,11 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "ocsp_names": "keyquorum_core.attestation.nvidia.endorsing:ocsp_names",
         "rim_names": "keyquorum_core.attestation.nvidia.endorsing:rim_names",
     },
+    "keyquorum_core.commit_quorums": {
+        "Decisions": "keyquorum_core.commit_quorums:CommitQuorums",
+        "is_deciding": "keyquorum_core.commit_quorums:is_commit_quorum",
+        "meets_deciding_sets": "keyquorum_core.commit_quorums:meets_commit_quorums",
+    },
     "keyquorum_core.datasets.grant": {
         "GrantRevocation": "keyquorum_core.legacy.grant_revocation:GrantRevocation",
         "code_digest": "keyquorum_core.datasets.code:code_digest",
@@ -164,11 +181,6 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_core.datasets.sealing_key": {
         "Endorsement": "keyquorum_core.datasets.sealing_key:SealingKeyEndorsement",
     },
-    "keyquorum_core.deciding": {
-        "Decisions": "keyquorum_core.deciding:CommitQuorums",
-        "is_deciding": "keyquorum_core.deciding:is_commit_quorum",
-        "meets_deciding_sets": "keyquorum_core.deciding:meets_commit_quorums",
-    },
     "keyquorum_core.drill_report": {
         "Check": "keyquorum_core.drill_report:DrillCheck",
         "Outcome": "keyquorum_core.drill_report:DrillOutcome",
@@ -176,12 +188,27 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "open_report": "keyquorum_core.legacy.signing_functions:open_report",
         "sign_report": "keyquorum_core.legacy.signing_functions:sign_report",
     },
-    "keyquorum_core.encoding.members": {
-        "Kind": "keyquorum_core.encoding.members:FieldKind",
+    "keyquorum_core.encoding.record_fields": {
+        "Kind": "keyquorum_core.encoding.record_fields:FieldKind",
     },
     "keyquorum_core.encoding.streams": {
         "Sink": "keyquorum_core.encoding.streams:ByteSink",
         "Source": "keyquorum_core.encoding.streams:ByteSource",
+    },
+    "keyquorum_core.entries.successor_ledger": {
+        "follow_continuation": "keyquorum_core.entries.successor_ledger:follow_successor_ledger",
+    },
+    "keyquorum_core.entries.types": {
+        "Alarm": "keyquorum_core.entries.types:AlarmEntry",
+        "Continuation": "keyquorum_core.entries.types:SuccessorLedgerEntry",
+        "Drill": "keyquorum_core.entries.types:DrillEntry",
+        "LedgerLeaf": "keyquorum_core.entries.types:LedgerEntry",
+        "Result": "keyquorum_core.entries.types:ResultEntry",
+        "Revocation": "keyquorum_core.entries.types:RevocationEntry",
+        "RosterInUse": "keyquorum_core.entries.types:RosterInUseEntry",
+        "Telemetry": "keyquorum_core.entries.types:TelemetryEntry",
+        "custodian_seat": "keyquorum_core.entries.types:custodian_decision_point",
+        "parse_leaf": "keyquorum_core.entries.types:parse_ledger_entry",
     },
     "keyquorum_core.job.data_notice": {
         "NOTICE_RECEIPT_TYPE": "keyquorum_core.legacy.signed_notices:NOTICE_RECEIPT_TYPE",
@@ -197,16 +224,16 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "sign_opening": "keyquorum_core.legacy.signing_functions:sign_opening",
     },
     "keyquorum_core.job.options": {
-        "DESTINATION": "keyquorum_core.job.basics:DESTINATION",
-        "EGRESS": "keyquorum_core.job.basics:EGRESS",
-        "MAX_DATA_SETS": "keyquorum_core.job.basics:MAX_DATA_SETS",
+        "DESTINATION": "keyquorum_core.job.shared_fields:DESTINATION",
+        "EGRESS": "keyquorum_core.job.shared_fields:EGRESS",
+        "MAX_DATA_SETS": "keyquorum_core.job.shared_fields:MAX_DATA_SETS",
     },
     "keyquorum_core.job.provenance": {
         "open_provenance": "keyquorum_core.legacy.signing_functions:open_provenance",
         "sign_provenance": "keyquorum_core.legacy.signing_functions:sign_provenance",
     },
     "keyquorum_core.job.service": {
-        "ANYWHERE": "keyquorum_core.job.basics:ANYWHERE",
+        "ANYWHERE": "keyquorum_core.job.shared_fields:ANYWHERE",
     },
     "keyquorum_core.job.statements": {
         "Opening": "keyquorum_core.job.statements:KeyCommitment",
@@ -216,26 +243,11 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Chain": "keyquorum_core.job.telemetry:TelemetryChain",
         "Record": "keyquorum_core.job.telemetry:TelemetryEvent",
     },
+    "keyquorum_core.joining.fingerprint_phrase": {
+        "parse_words": "keyquorum_core.joining.fingerprint_phrase:parse_phrase",
+    },
     "keyquorum_core.joining.link": {
         "Link": "keyquorum_core.joining.link:BoardLink",
-    },
-    "keyquorum_core.joining.words": {
-        "parse_words": "keyquorum_core.joining.words:parse_phrase",
-    },
-    "keyquorum_core.leaves.continuation": {
-        "follow_continuation": "keyquorum_core.leaves.continuation:follow_successor_ledger",
-    },
-    "keyquorum_core.leaves.types": {
-        "Alarm": "keyquorum_core.leaves.types:AlarmEntry",
-        "Continuation": "keyquorum_core.leaves.types:SuccessorLedgerEntry",
-        "Drill": "keyquorum_core.leaves.types:DrillEntry",
-        "LedgerLeaf": "keyquorum_core.leaves.types:LedgerEntry",
-        "Result": "keyquorum_core.leaves.types:ResultEntry",
-        "Revocation": "keyquorum_core.leaves.types:RevocationEntry",
-        "RosterInUse": "keyquorum_core.leaves.types:RosterInUseEntry",
-        "Telemetry": "keyquorum_core.leaves.types:TelemetryEntry",
-        "custodian_seat": "keyquorum_core.leaves.types:custodian_decision_point",
-        "parse_leaf": "keyquorum_core.leaves.types:parse_ledger_entry",
     },
     "keyquorum_core.ledger.cosignatures": {
         "Witnessed": "keyquorum_core.ledger.cosignatures:Cosigners",
@@ -273,6 +285,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "make_card": "keyquorum_core.operators.enrolment:make_card",
         "open_card": "keyquorum_core.operators.enrolment:open_card",
     },
+    "keyquorum_core.policy.decision_point": {
+        "Documents": "keyquorum_core.policy.decision_point:PolicyDocuments",
+        "PolicySeat": "keyquorum_core.policy.decision_point:PolicyDecisionPoint",
+    },
     "keyquorum_core.policy.engine": {
         "Decision": "keyquorum_core.policy.engine:CedarDecision",
     },
@@ -280,17 +296,13 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Request": "keyquorum_core.policy.facts:PolicyRequest",
         "Seat": "keyquorum_core.policy.facts:DecidingRole",
     },
-    "keyquorum_core.policy.seat": {
-        "Documents": "keyquorum_core.policy.seat:PolicyDocuments",
-        "PolicySeat": "keyquorum_core.policy.seat:PolicyDecisionPoint",
-    },
     "keyquorum_core.release.answers": {
-        "by_custodian": "keyquorum_core.causes:by_custodian",
+        "by_custodian": "keyquorum_core.refusal_causes:by_custodian",
         "check_leaf": "keyquorum_core.release.answers:check_ledger_entry",
     },
     "keyquorum_core.release.key_request": {
         "Asked": "keyquorum_core.release.key_request:SignedRequest",
-        "KEY_PURPOSES": "keyquorum_core.job.basics:KEY_PURPOSES",
+        "KEY_PURPOSES": "keyquorum_core.job.shared_fields:KEY_PURPOSES",
         "open_asked": "keyquorum_core.release.key_request:open_request",
         "peek_asked": "keyquorum_core.release.key_request:peek_request",
     },

@@ -14,8 +14,17 @@ from typing import Annotated, Final
 from keyquorum_core.changes.state import Effect, LedgerState, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic, number
 from keyquorum_core.crypto.signing import PublicIdentity, open_envelope
-from keyquorum_core.encoding.members import TRUE, CustodianId, Time, check_members, optional, read_members, text, texts
 from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
+    TRUE,
+    CustodianId,
+    Time,
+    check_members,
+    optional,
+    read_members,
+    text,
+    texts,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.operators.bulletin import (

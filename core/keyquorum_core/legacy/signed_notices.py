@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, Unverified, sign
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.record_fields import (
     CustodianId,
     JsonRecord,
     Sha256,

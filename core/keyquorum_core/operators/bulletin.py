@@ -18,8 +18,9 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Any, Final, Generic, TypeVar
 
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_multi, peek_payload, peek_type, sign_many
-from keyquorum_core.encoding import jcs, members
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding import jcs, record_fields
+from keyquorum_core.encoding.names import within
+from keyquorum_core.encoding.record_fields import (
     Cluster,
     Time,
     check_members,
@@ -30,7 +31,6 @@ from keyquorum_core.encoding.members import (
     when_read,
     write_members,
 )
-from keyquorum_core.encoding.names import within
 from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import between, moment
@@ -42,7 +42,7 @@ MAX_BULLETIN: Final = 8 << 20
 """Largest payload, in bytes."""
 MAX_BULLETIN_ENVELOPE: Final = 12 << 20
 _MAX_DEPTH: Final = 16
-_BODY: Final = when_read(members.FieldKind("object", lambda value: isinstance(value, dict)))
+_BODY: Final = when_read(record_fields.FieldKind("object", lambda value: isinstance(value, dict)))
 _CANONICAL: Final = set[str]()
 """The digests of the last payloads that passed every check of the parser. A node parses each change several times."""
 _MAX_CANONICAL: Final = 1024

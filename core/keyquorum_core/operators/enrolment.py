@@ -9,7 +9,7 @@ from typing import Annotated, ClassVar, Final
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Cluster, Time, check_members, nested, read_members, write_members
+from keyquorum_core.encoding.record_fields import Cluster, Time, check_members, nested, read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.witness_keys import witness_name

@@ -27,7 +27,8 @@ from keyquorum_core.crypto.signing import (
     sign_many,
 )
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import PRINCIPAL, check, within
+from keyquorum_core.encoding.record_fields import (
     Cluster,
     FieldKind,
     Time,
@@ -44,7 +45,6 @@ from keyquorum_core.encoding.members import (
     when_read,
     write_members,
 )
-from keyquorum_core.encoding.names import PRINCIPAL, check, within
 from keyquorum_core.encoding.strict_json import Fields, loads, require_few_values
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import LogKeys

@@ -12,7 +12,8 @@ from typing import Annotated, Final
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.names import CUSTODIAN_ID, PRINCIPAL
+from keyquorum_core.encoding.record_fields import (
     FieldKind,
     binary,
     check_members,
@@ -22,7 +23,6 @@ from keyquorum_core.encoding.members import (
     when_read,
     write_members,
 )
-from keyquorum_core.encoding.names import CUSTODIAN_ID, PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.ledger.witness_keys import MAX_WITNESS_KEY, WitnessKeys

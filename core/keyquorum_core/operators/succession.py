@@ -15,8 +15,8 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from keyquorum_core.commit_quorums import decisions, is_commit_quorum
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type, set_apart
-from keyquorum_core.deciding import decisions, is_commit_quorum
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_signed_roster, peek_roster, peek_roster_payload
 from keyquorum_core.operators.roster_entries import RosterCustodian

@@ -2,7 +2,7 @@
 
 The coordinator and every custodian decide with their own policies. Each of them is called a *seat*.
 
-- ``seat``: makes the decisions of a seat; start reading here
+- ``decision_point``: makes the decisions of a seat; start reading here
 - ``facts``: the facts about a job, a worker and so on that policies can use
 - ``requests``: builds the question for each kind of decision
 - ``schema``: the Cedar schema of these questions
@@ -11,10 +11,10 @@ The coordinator and every custodian decide with their own policies. Each of them
 - ``lists``: export and sanctions lists
 - ``spelling``: normalises lists before they are signed, and finds entries that deny nothing
 - ``engine``: evaluates policies for a request
-- ``kinds``: finds requests with the same decision, for the cache of dry runs
+- ``equivalent_requests``: finds requests with the same decision, for the cache of dry runs
 - ``advice``: the control that denied a request
 - ``approvals``: gives policies the approvals of the people whom they name
-- ``foresight``: whether policies deny a job on every worker
+- ``early_denials``: whether policies deny a job on every worker
 - ``explain``: shows why a decision was made
 - ``syntax``: reads the conditions of policies from Cedar's syntax tree
 """

@@ -8,7 +8,7 @@ from typing import Final
 
 from cedarpy import pst
 
-from keyquorum_core.job.basics import ANYWHERE
+from keyquorum_core.job.shared_fields import ANYWHERE
 from keyquorum_core.policy.facts import Path, PolicyRequest
 from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import paths_of, walk

@@ -12,9 +12,9 @@ from typing import Final
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.policy.advice import CLASSIFICATION, next_step
+from keyquorum_core.policy.equivalent_requests import Readings
 from keyquorum_core.policy.explain import Explanation, PolicyFound, explain, why_denied
 from keyquorum_core.policy.facts import DataFacts, JobFacts, Path, PolicyRequest, WorkerFacts
-from keyquorum_core.policy.kinds import Readings
 from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.policies import PolicySet
 from keyquorum_core.policy.requests import Situation

@@ -73,7 +73,8 @@ class Entity:
     text: str = field(init=False, compare=False, repr=False)
     uid: Mapping[str, str] = field(init=False, compare=False, repr=False)
     read: tuple[object, tuple[object, ...]] = field(default=(None, ()), init=False, compare=False, repr=False)
-    """A cache of :mod:`keyquorum_core.policy.kinds`: the last policies that read this entity, and what they saw."""
+    """A cache of :mod:`keyquorum_core.policy.equivalent_requests`: the last policies that read this entity, and what
+    they saw."""
 
     def __post_init__(self) -> None:
         written = {name: value for name, value in self.attrs.items() if _LEFT_OUT.get(name, MISSING) != value}

@@ -14,7 +14,7 @@ from keyquorum_core import derivation
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.datasets.sealing_key import sealing_context, seed_keys
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Cluster, CustodianId, JsonRecord, Sha256, integer, sequence, string
+from keyquorum_core.encoding.record_fields import Cluster, CustodianId, JsonRecord, Sha256, integer, sequence, string
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, printable

@@ -11,11 +11,11 @@ from typing import Annotated, ClassVar, Final, TypeAlias
 
 from keyquorum_core import derivation
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.members import JsonRecord, KeyId, binary, integer, one_of, text
+from keyquorum_core.encoding.record_fields import JsonRecord, KeyId, binary, integer, one_of, text
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job import manifest as manifests
-from keyquorum_core.job.basics import KEY_PURPOSES, job_id, subject
+from keyquorum_core.job.shared_fields import KEY_PURPOSES, job_id, subject
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.key_request import key_subject
 from keyquorum_core.release.slots import SLOT_BYTES, SlotScope

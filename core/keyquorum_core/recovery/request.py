@@ -11,8 +11,8 @@ from typing import Annotated, ClassVar, Final
 from keyquorum_core.crypto.hpke import check_public
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
-from keyquorum_core.encoding.members import JsonRecord, Sha256, binary, text
 from keyquorum_core.encoding.names import PRINCIPAL, read_aloud
+from keyquorum_core.encoding.record_fields import JsonRecord, Sha256, binary, text
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.recovery.file import pack, require_few, unpack

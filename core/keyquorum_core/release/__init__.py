@@ -8,7 +8,7 @@
 - ``slots``: keys for small ciphertexts, many in one request
 - ``ciphertext``: bytes under the key of one slot
 - ``slot_answers``: combines the answers for slots
-- ``stock_copy``: the signed copy of a client's confirmed slots
+- ``reserve_copy``: the signed copy of a client's confirmed slots
 - ``allowance``: an owner's releases in an hour, and each caller's share
 - ``presentation``: the worker's signature on its evidence
 """

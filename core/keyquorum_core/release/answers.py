@@ -16,7 +16,6 @@ import hmac
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
-from keyquorum_core.causes import by_custodian, grouped
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.parts import DataSetParts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, Combiner, DerivedKey, decode_contributions
@@ -26,6 +25,7 @@ from keyquorum_core.job import ranks as job_ranks
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.refusal_causes import by_custodian, grouped
 from keyquorum_core.release.clocks import about_clocks
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import (

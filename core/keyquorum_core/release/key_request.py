@@ -31,12 +31,22 @@ from keyquorum_core.crypto.signing import (
     peek_type,
 )
 from keyquorum_core.derivation import context
-from keyquorum_core.encoding.members import Count, FieldKind, JsonRecord, KeyId, Time, binary, one_of, optional, text
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check
+from keyquorum_core.encoding.record_fields import (
+    Count,
+    FieldKind,
+    JsonRecord,
+    KeyId,
+    Time,
+    binary,
+    one_of,
+    optional,
+    text,
+)
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
-from keyquorum_core.job.basics import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
+from keyquorum_core.job.shared_fields import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.slots import MAX_SLOTS, SLOT_BYTES, SlotScope, new_slots, split
 from keyquorum_core.times import between, duration, moment

@@ -26,13 +26,13 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, ed25519_public
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, decode_contributions, encode_contributions
-from keyquorum_core.encoding.members import Cluster, Count, CustodianId, JsonRecord, Time, text
 from keyquorum_core.encoding.names import JOB_ID, KEY_ID, SHA256_HEX, check, within
+from keyquorum_core.encoding.record_fields import Cluster, Count, CustodianId, JsonRecord, Time, text
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job import ranks as job_ranks
-from keyquorum_core.job.basics import EGRESS, MAX_DATA_SETS, MAX_NODES
+from keyquorum_core.job.shared_fields import EGRESS, MAX_DATA_SETS, MAX_NODES
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import AHEAD, compared
 from keyquorum_core.release.slots import MAX_SLOTS

@@ -13,8 +13,8 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, sign
 from keyquorum_core.derivation import KEY_CHECK_SIZE
-from keyquorum_core.encoding.members import JsonRecord, binary, text
 from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.encoding.record_fields import JsonRecord, binary, text
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.release.slots import MAX_SLOTS, SLOT_BYTES

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, key_check, purpose_key, root
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.job.basics import DATA_PURPOSE
+from keyquorum_core.job.shared_fields import DATA_PURPOSE
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import MAY_PASS, Answers

@@ -13,8 +13,8 @@ from typing import Annotated, Final
 from keyquorum_core.crypto.hpke import MAX_PLAINTEXT
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.derivation import CONTRIBUTION_SIZE
-from keyquorum_core.encoding.members import KeyId, check_members, text
 from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import KeyId, check_members, text
 from keyquorum_core.encoding.transcript import H, H_each, u64be
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import Quorum

@@ -5,6 +5,6 @@
 - ``records``: which backups still contain which epochs' seeds
 - ``restore``: creates a new custodian's folder from a backup
 - ``rejoin``: proves to the others that the restored custodian serves nothing outdated
-- ``unproven``: asks the operator when too few others can testify
-- ``together``: asks the admin once when others were lost too
+- ``unconfirmed_return``: asks the operator when too few others can testify
+- ``joint_restore``: asks the admin once when others were lost too
 """

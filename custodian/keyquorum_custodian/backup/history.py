@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from keyquorum_core.backup.records import BackupBodyRecord, pack_entries, unpack_entries
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import UnavailableError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.copies import FILE, EntryCopies

@@ -11,14 +11,14 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.backup.testimony import RecoveryStatement
-from keyquorum_core.deciding import is_commit_quorum
+from keyquorum_core.backup.recovery_statements import RecoveryStatement
+from keyquorum_core.commit_quorums import is_commit_quorum
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
-from keyquorum_custodian.backup.unproven import RETURN, withdraw_question
+from keyquorum_custodian.backup.unconfirmed_return import RETURN, withdraw_question
 from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED
 from keyquorum_custodian.decide.replacements import have_stopped, seeds_for
 from keyquorum_custodian.keystore.restore_state import RestoreRecord

@@ -2,7 +2,8 @@
 testimony to others.
 
 A coordinator carries the questions and answers. If it changes, delays, repeats or withholds them, the restored
-custodian only stays inactive for longer. The rules are in :func:`keyquorum_core.backup.testimony_checks.judge`.
+custodian only stays inactive for longer. The rules are in
+:func:`keyquorum_core.backup.recovery_statement_checks.judge`.
 
 The custodian does not take new data from testimonies. It accepts checkpoints only with a proof that they extend the one
 in the backup, and documents only with the operators' signatures.
@@ -17,7 +18,15 @@ import secrets
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
-from keyquorum_core.backup.testimony import (
+from keyquorum_core.backup.recovery_statement_checks import (
+    OPTIONAL_KINDS,
+    Proof,
+    UnprovenError,
+    expiries_of_epochs,
+    judge,
+    open_testimony,
+)
+from keyquorum_core.backup.recovery_statements import (
     NONCE_BYTES,
     NONCE_LIFETIME,
     TESTIMONY_VERSION,
@@ -25,14 +34,6 @@ from keyquorum_core.backup.testimony import (
     KnownEpoch,
     RecoveryStatement,
     sign_testimony,
-)
-from keyquorum_core.backup.testimony_checks import (
-    OPTIONAL_KINDS,
-    Proof,
-    UnprovenError,
-    expiries_of_epochs,
-    judge,
-    open_testimony,
 )
 from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
@@ -42,8 +43,8 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.times import duration, moment
-from keyquorum_custodian.backup.together import JointReturn, roster_of_loss
-from keyquorum_custodian.backup.unproven import RETURN, approved_without, ask_without, withdraw_question
+from keyquorum_custodian.backup.joint_restore import JointReturn, roster_of_loss
+from keyquorum_custodian.backup.unconfirmed_return import RETURN, approved_without, ask_without, withdraw_question
 from keyquorum_custodian.decide.documents import DocumentSource
 from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keys.epochs import EpochsInUse

@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Final
 
-from keyquorum_core.backup.testimony_checks import UnprovenError
+from keyquorum_core.backup.recovery_statement_checks import UnprovenError
 from keyquorum_core.encoding.transcript import H
 from keyquorum_custodian.decide.ceremonies.approval import APPROVED, REJECTED
 from keyquorum_custodian.keystore.restore_state import RestoreRecord, write_restore_record

@@ -6,6 +6,6 @@
 - ``destroy``: *destroy*
 - ``consents``: takes back the consents to erasures that have failed
 - ``context``: the keys and stores that all steps use
-- ``following``: applies the ledger's certificates, notices and erasures
+- ``ledger_effects``: applies the ledger's certificates, notices and erasures
 - ``preview``: describes a ceremony to the operator who approves it
 """

@@ -21,7 +21,7 @@ from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.canary import Canary
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts, Offload
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts, Offload
 from keyquorum_custodian.decide.permits import StepPermit
 from keyquorum_custodian.decide.records import CeremonyRecordRow, EpochRow
 from keyquorum_custodian.keys import seeds

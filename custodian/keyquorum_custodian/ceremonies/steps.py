@@ -27,9 +27,9 @@ from keyquorum_custodian.ceremonies.preview import as_of_now, asked_by, differen
 from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.config import AUTOMATIC
 from keyquorum_custodian.decide.ceremonies.approval import follows_roster, needed_approval
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.decide.ceremonies.newcomers import newcomers
 from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
-from keyquorum_custodian.decide.ceremonies.seat import Offload
 from keyquorum_custodian.decide.ceremonies.steps import check_plan_now, check_standing, permit_step
 from keyquorum_custodian.decide.records import CeremonyRecordRow
 from keyquorum_custodian.decide.release.policy import Policies

@@ -18,7 +18,7 @@ from keyquorum_custodian.config import CustodianConfig, load_config
 from keyquorum_custodian.enrolment import TLS_KEY
 from keyquorum_custodian.operator.client import fetch_approvals, fetch_status
 from keyquorum_custodian.tls_files import NEXT, has_next
-from keyquorum_custodian.transitions.continuation import NOT_READ, REFUSED
+from keyquorum_custodian.transitions.successor_ledger import NOT_READ, REFUSED
 from keyquorum_custodian.trust.delivery import DocumentDelivery
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.dialogue import say, wait_for

@@ -2,9 +2,9 @@
 
 Nothing here touches a seed, and the gate uses none of its results.
 
-- ``ends``: what keeps it from releasing anything, and what will on which date
-- ``stored``: reads the signed documents of a data set, grant or service
+- ``expiries``: what keeps it from releasing anything, and what will on which date
+- ``stored_subjects``: reads the signed documents of a data set, grant or service
 - ``workers``: the workers that its documents would accept
-- ``judge``: asks the gate's checks about one subject
+- ``evaluation``: asks the gate's checks about one subject
 - ``verdicts``: keeps subjects and verdicts, and answers a question about many
 """

@@ -18,17 +18,17 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import DATA_PURPOSE, check_window
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.policy.advice import named_classifications
+from keyquorum_core.policy.early_denials import OF_THE_DATA, Foresight, KnownFacts
 from keyquorum_core.policy.facts import DataFacts, JobFacts
-from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, KnownFacts
 from keyquorum_core.policy.lists import LIST_KINDS
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.times import LAST_SECOND
+from keyquorum_custodian.dry_runs.expiries import waiting_roster_expiries
+from keyquorum_custodian.dry_runs.stored_subjects import StoredService, StoredSubject
+from keyquorum_custodian.dry_runs.workers import Wanted, WorkerCandidate, WorkerCandidates
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.outlook.ends import waiting_roster_expiries
-from keyquorum_custodian.outlook.stored import StoredService, StoredSubject
-from keyquorum_custodian.outlook.workers import Wanted, WorkerCandidate, WorkerCandidates
-from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
+from keyquorum_runtime.readiness.subjects import ANY, MAX_CLASSIFICATIONS
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
 _MAX_CANDIDATES: Final = 256

@@ -15,12 +15,12 @@ from typing import Final
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_custodian.dry_runs.evaluation import DryRunVerdict, Judge, refused
+from keyquorum_custodian.dry_runs.expiries import ends, waiting_roster_expiries
+from keyquorum_custodian.dry_runs.stored_subjects import StoredSubject
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.outlook.ends import ends, waiting_roster_expiries
-from keyquorum_custodian.outlook.judge import DryRunVerdict, Judge, refused
-from keyquorum_custodian.outlook.stored import StoredSubject
 from keyquorum_protos.v1 import outlook_pb2 as pb
-from keyquorum_runtime.outlook.subjects import ANY_KEY, classification
+from keyquorum_runtime.readiness.subjects import ANY_KEY, classification
 
 _MAX_WEIGHT: Final = 1 << 30
 _UNREADABLE_WEIGHT: Final = 1 << 10

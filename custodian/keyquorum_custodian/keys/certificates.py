@@ -1,7 +1,7 @@
 """A cache of verified epoch certificates. A rotation reads the same certificate five times, a repair three times.
 
 The cache finds certificates by the SHA-256 digest of their envelope. It also knows the digests of those that were
-verified before the last start (:mod:`keyquorum_custodian.keys.verified`).
+verified before the last start (:mod:`keyquorum_custodian.keys.verified_epochs`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import at_once, on_the_spot
 

@@ -14,7 +14,7 @@ from keyquorum_core.errors import RefusedError, StateError
 from keyquorum_custodian.decide.records import require_not_erased
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.epochs import EpochsInUse, HeldEpoch
-from keyquorum_custodian.keys.verified import EpochCertificateFacts
+from keyquorum_custodian.keys.verified_epochs import EpochCertificateFacts
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.ledger.changes import LedgerChanges
 

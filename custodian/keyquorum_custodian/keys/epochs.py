@@ -27,7 +27,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, RETIRED, EpochRow
 from keyquorum_custodian.keys.certificates import Certificates
-from keyquorum_custodian.keys.verified import EpochCertificateFacts, remember, remembered
+from keyquorum_custodian.keys.verified_epochs import EpochCertificateFacts, remember, remembered
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 

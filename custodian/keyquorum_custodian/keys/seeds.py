@@ -22,7 +22,7 @@ from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.protocol import NO_LEASE, LeaseTerms, encode_share, share_info
 from keyquorum_core.release.slots import encode_columns
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.decide.permits import Data, EndorsementPermit, ReleasePermit, StepPermit
 from keyquorum_custodian.decide.records import CeremonyRecordRow, EpochRow
 from keyquorum_custodian.keys.data_epochs import DataEpochFinder

@@ -6,7 +6,7 @@
 - ``reader``: reads every leaf
 - ``changes``: what is in force by the changes among them
 - ``from_backup``: the changes in a restored backup, and whether history was lost
-- ``rivals``: stops at a second roster of one version
+- ``rival_rosters``: stops at a second roster of one version
 - ``runs``: counts the runs of grants
 - ``waiting``: counts waiting periods
 - ``copies``: the newest leaves, for a coordinator that lost them

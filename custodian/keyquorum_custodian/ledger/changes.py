@@ -14,7 +14,7 @@ from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from keyquorum_core.cache import Cache
-from keyquorum_core.changes.decided import CommitDeclaration
+from keyquorum_core.changes.commit_declarations import CommitDeclaration
 from keyquorum_core.changes.epochs import CATALOGUE, EpochRange, key_topic
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.rules import NO_HISTORY, effect_of, name_of, next_history
@@ -23,8 +23,8 @@ from keyquorum_core.changes.statement import LOSS, TopicState, state_loss
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import only_adds

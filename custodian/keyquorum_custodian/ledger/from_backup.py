@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from keyquorum_core.changes.rules import NO_HISTORY, next_history
-from keyquorum_core.leaves.types import ChangeEntry
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 

@@ -14,8 +14,8 @@ from typing import Final, Protocol
 
 from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import MAX_CONTENT
+from keyquorum_core.entries.types import ChangeEntry, Run, SuccessorLedgerEntry
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.leaves.types import ChangeEntry, Run, SuccessorLedgerEntry
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.segments import Segment
@@ -23,7 +23,7 @@ from keyquorum_core.ledger.tiles import MAX_ENTRY
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
-from keyquorum_custodian.ledger.rivals import Rivals
+from keyquorum_custodian.ledger.rival_rosters import Rivals
 from keyquorum_custodian.ledger.runs import Runs
 from keyquorum_custodian.ledger.witness import Tail, Witness
 
@@ -35,7 +35,7 @@ _RECENT_BYTES: Final = 1 << 17
 
 
 class Transitions(Protocol):
-    """The rules for new rosters and logs (:mod:`keyquorum_custodian.transitions.decisions`)."""
+    """The rules for new rosters and logs (:mod:`keyquorum_custodian.transitions.commits`)."""
 
     def begins_with(self, leaf: bytes) -> None: ...
 

@@ -10,8 +10,8 @@ from typing import Final
 
 from keyquorum_core.changes.rules import judge
 from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges

@@ -6,7 +6,7 @@ They are not in backups, because a custodian reads the ledger again.
 from __future__ import annotations
 
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.leaves.types import Run
+from keyquorum_core.entries.types import Run
 from keyquorum_custodian.decide.release.runs import ReadingProgress, RunRule
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore

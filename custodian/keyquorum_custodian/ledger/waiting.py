@@ -16,7 +16,7 @@ from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
-from keyquorum_core.policy.seat import SteadyTime
+from keyquorum_core.policy.decision_point import SteadyTime
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.database import blob

@@ -11,7 +11,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_custodian.ledger.reader import EntryReader
 from keyquorum_custodian.ledger.vouchers import Vouchers
-from keyquorum_custodian.transitions.continuation import SuccessorLedger
+from keyquorum_custodian.transitions.successor_ledger import SuccessorLedger
 
 
 class OlderReader(EntryReader):

@@ -3,7 +3,9 @@
 from typing import Final
 
 MODULES: Final = {
+    "keyquorum_custodian.backup.unproven": "keyquorum_custodian.backup.unconfirmed_return",
     "keyquorum_custodian.drill_faults": "keyquorum_custodian.drills.faults",
+    "keyquorum_custodian.keys.verified": "keyquorum_custodian.keys.verified_epochs",
     "keyquorum_custodian.release.revoked_grants": "keyquorum_custodian.legacy.revoked_grants",
     "keyquorum_custodian.release.simulated_worker": "keyquorum_custodian.drills.simulated_worker",
     "keyquorum_custodian.server.collateral": "keyquorum_custodian.server.calls.collateral",
@@ -50,8 +52,8 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_custodian.keys.epochs": {
         "Epochs": "keyquorum_custodian.keys.epochs:EpochsInUse",
     },
-    "keyquorum_custodian.keys.verified": {
-        "Facts": "keyquorum_custodian.keys.verified:EpochCertificateFacts",
+    "keyquorum_custodian.keys.verified_epochs": {
+        "Facts": "keyquorum_custodian.keys.verified_epochs:EpochCertificateFacts",
     },
     "keyquorum_custodian.keystore.database": {
         "Group": "keyquorum_custodian.keystore.database:CommitGroup",
@@ -95,7 +97,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Node": "keyquorum_custodian.node:CustodianNode",
     },
     "keyquorum_custodian.offload": {
-        "Work": "keyquorum_custodian.decide.ceremonies.seat:Offload",
+        "Work": "keyquorum_custodian.decide.ceremonies.context:Offload",
     },
     "keyquorum_custodian.operator.quarantine": {
         "Entry": "keyquorum_custodian.operator.quarantine:QuarantineListing",

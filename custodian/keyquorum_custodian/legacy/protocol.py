@@ -24,9 +24,9 @@ from keyquorum_custodian.legacy.ledger import OlderLog, OlderReader, OlderVouche
 from keyquorum_custodian.legacy.notices import OlderNotices
 from keyquorum_custodian.legacy.revoking import OlderRevoking, Revoking
 from keyquorum_custodian.legacy.trust import OlderAddedOwners, OlderBulletins, OlderRestoration, refuse_slots
-from keyquorum_custodian.transitions.continuation import SuccessorLedger
-from keyquorum_custodian.transitions.decisions import LedgerCommits
+from keyquorum_custodian.transitions.commits import LedgerCommits
 from keyquorum_custodian.transitions.rosters import keep_handover
+from keyquorum_custodian.transitions.successor_ledger import SuccessorLedger
 from keyquorum_custodian.trust.added_owners import AddedOwners
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.data_notices import DataNotices

@@ -11,7 +11,7 @@ from typing import Final
 
 from keyquorum_core.changes.topics import UPGRADED
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked, revoked_at

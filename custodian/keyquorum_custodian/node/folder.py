@@ -20,7 +20,7 @@ from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.ledger.rivals import require_no_committed_rival
+from keyquorum_custodian.ledger.rival_rosters import require_no_committed_rival
 from keyquorum_custodian.legacy.protocol import CustodianProtocol, protocol_of
 from keyquorum_custodian.renewal import prefix_for, take_over
 from keyquorum_custodian.tls_files import load_tls

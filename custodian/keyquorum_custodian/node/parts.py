@@ -20,7 +20,7 @@ from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.backup.rejoin import Restoration
 from keyquorum_custodian.canary import Canary
-from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
 from keyquorum_custodian.ceremonies.steps import CeremonyParticipant
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.decide.owners.control import NameControl
@@ -28,9 +28,9 @@ from keyquorum_custodian.decide.owners.members import require_member, require_no
 from keyquorum_custodian.decide.owners.team_members import TeamMembers
 from keyquorum_custodian.decide.owners.vouching import TransferVouching
 from keyquorum_custodian.decide.release.checks import Checks
+from keyquorum_custodian.decide.release.custodian_state import CustodianState
 from keyquorum_custodian.decide.release.data_sets import DataSets
 from keyquorum_custodian.decide.release.delegates import DelegateChecks
-from keyquorum_custodian.decide.release.own import CustodianState
 from keyquorum_custodian.decide.release.policy import policy_kinds
 from keyquorum_custodian.decide.release.quota import Quota
 from keyquorum_custodian.decide.release.rights import Rights
@@ -58,8 +58,8 @@ from keyquorum_custodian.release.quarantine import Quarantine, QuarantineEntry
 from keyquorum_custodian.release.revocations import CustodianRevocations
 from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
-from keyquorum_custodian.transitions.confirmations import CommitDeclarations
-from keyquorum_custodian.transitions.decisions import LedgerCommits
+from keyquorum_custodian.transitions.commits import LedgerCommits
+from keyquorum_custodian.transitions.declarations import CommitDeclarations
 from keyquorum_custodian.transitions.rosters import Rosters
 from keyquorum_custodian.trust.approvals import AdminApprovals
 from keyquorum_custodian.trust.awaited_owners import AwaitedOwners

@@ -8,5 +8,5 @@
 - ``ledger_alarms``: shows and clears alarms of the ledger
 - ``policy_files``: installs policies, lists and revocations for a stopped custodian
 - ``quarantine``: shows and lifts quarantine
-- ``reach``: says whether coordinators reach this custodian
+- ``reachability``: says whether coordinators reach this custodian
 """

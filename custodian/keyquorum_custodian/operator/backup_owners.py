@@ -22,9 +22,9 @@ from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.operators.roster import Roster
@@ -41,7 +41,7 @@ from keyquorum_custodian.decide.release.checks import require_kind_of_key
 from keyquorum_custodian.decide.release.data_sets import require_authentic
 from keyquorum_custodian.decide.release.slots import CipherName, require_allowed_epoch
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.keys.verified import EpochCertificateFacts
+from keyquorum_custodian.keys.verified_epochs import EpochCertificateFacts
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.legacy.protocol import protocol_of

@@ -15,7 +15,7 @@ from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.times import duration, iso
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, TLS_CERTIFICATE
-from keyquorum_custodian.operator.reach import reach_of, show_reach
+from keyquorum_custodian.operator.reachability import reach_of, show_reach
 from keyquorum_custodian.tls_files import certificates
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc

@@ -10,9 +10,9 @@ from typing import Final
 
 from keyquorum_core.errors import StateError
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
+from keyquorum_core.policy.decision_point import SteadyTime
 from keyquorum_core.policy.facts import DecidingRole, QuorumFacts
 from keyquorum_core.policy.lists import warnings_of_unread
-from keyquorum_core.policy.seat import SteadyTime
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.release.policy import Policies
 from keyquorum_custodian.decide.views import Sources

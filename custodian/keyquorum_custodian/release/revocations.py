@@ -12,7 +12,7 @@ from typing import Final
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations, changes
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.decide.documents import Accepted
 from keyquorum_custodian.decide.revocations import RevocationChecks
 from keyquorum_custodian.decide.views import Sources

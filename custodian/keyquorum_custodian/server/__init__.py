@@ -7,6 +7,6 @@
 - ``listener``: one gRPC listener with mutual TLS
 - ``certificate_watch``: renews certificates, and warns before they end
 - ``calls``: answers the calls to a running custodian
-- ``reach``: the listener for coordinators, and their last call
+- ``reachability``: the listener for coordinators, and their last call
 - ``tunnels``: connects to the coordinators, in place of an open port
 """

@@ -6,11 +6,11 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_custodian.dry_runs.expiries import ends
 from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.outlook.ends import ends
 from keyquorum_custodian.tls_files import expiries, renew_admin
-from keyquorum_runtime.outlook.calendar import CalendarEntry, of_expiry
+from keyquorum_runtime.readiness.calendar import CalendarEntry, of_expiry
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.expiry import DailyWarnings
 

@@ -34,7 +34,7 @@ from keyquorum_custodian.server.listener import (
     Listener,
     listen,
 )
-from keyquorum_custodian.server.reach import Reach
+from keyquorum_custodian.server.reachability import Reach
 from keyquorum_custodian.server.sealed_node import SealedNode, UnlockProgress
 from keyquorum_custodian.tls_files import certificates
 from keyquorum_protos.v1 import custodian_pb2 as pb

@@ -26,11 +26,11 @@ import grpc.aio
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_custodian import __version__
 from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, load_config
+from keyquorum_custodian.dry_runs.verdicts import VerdictCache
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.node import CustodianNode, assemble, load_roster
 from keyquorum_custodian.offload import WorkThread
-from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_custodian.server.calls.advice import AdviceService
 from keyquorum_custodian.server.calls.collateral import CollateralStoreService
 from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
@@ -58,7 +58,7 @@ from keyquorum_custodian.server.listener import (
     Listener,
     listen,
 )
-from keyquorum_custodian.server.reach import Reach
+from keyquorum_custodian.server.reachability import Reach
 from keyquorum_custodian.tls_files import certificates
 from keyquorum_custodian.trust.delivery import follow_board
 from keyquorum_protos.v1 import (

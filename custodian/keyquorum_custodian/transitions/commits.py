@@ -21,9 +21,9 @@ from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.ledger.vouchers import DECIDED, Vouchers
 from keyquorum_custodian.legacy.upgrade import roster_before, served_before
-from keyquorum_custodian.transitions.continuation import SuccessorLedger
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_custodian.transitions.rosters import has_signed_handover
+from keyquorum_custodian.transitions.successor_ledger import SuccessorLedger
 from keyquorum_custodian.trust.approvals import AdminApprovals
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from keyquorum_core.changes.decided import CommitDeclaration
+from keyquorum_core.changes.commit_declarations import CommitDeclaration
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import Roster, peek_roster

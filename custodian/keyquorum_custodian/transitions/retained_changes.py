@@ -13,7 +13,7 @@ from hashlib import sha256
 from typing import Final
 
 from keyquorum_core.cache import Cache
-from keyquorum_core.changes import decided, handover, owners, waiting
+from keyquorum_core.changes import commit_declarations, handover, owners, waiting
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.cancellations import COMPLETED
 from keyquorum_core.changes.delegations import Delegations
@@ -66,7 +66,14 @@ _POLICY: Final = Topic(POLICY_KIND).tag
 _OFFERED: Final = 16
 _LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.KIND
 _UNREPEATABLE: Final = frozenset(
-    {decided.KIND, handover.KIND, waiting.KIND, epoch_lists.KIND, ApprovalRequest.KIND, owners.JobCancellation.KIND}
+    {
+        commit_declarations.KIND,
+        handover.KIND,
+        waiting.KIND,
+        epoch_lists.KIND,
+        ApprovalRequest.KIND,
+        owners.JobCancellation.KIND,
+    }
 )
 """The kinds that no one may be able to repeat: custodians sign them by themselves, or their subject has gone."""
 _UNREPEATABLE_SECONDS: Final = 30 * 86400

@@ -29,7 +29,7 @@ from keyquorum_custodian.decide.replacements import renewals_for, renews_keys
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_custodian.trust.approvals import AdminApprovals
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_runtime.disk.atomic import make_folder, replace_file

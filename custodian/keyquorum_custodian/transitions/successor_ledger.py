@@ -22,8 +22,8 @@ from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.ledger.witness import FORK, ROLLBACK
-from keyquorum_custodian.transitions.kept import RetainedChanges
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
+from keyquorum_custodian.transitions.retained_changes import RetainedChanges
 from keyquorum_custodian.trust.approvals import AdminApprovals
 
 NOT_READ: Final = "the roster names a new ledger, which this custodian has not read yet"

@@ -35,7 +35,7 @@ from keyquorum_core.operators.bulletin import (
     verify_bulletin,
 )
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.decide.documents import Accepted, DocumentSource, Operators, Pin, Versions
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore

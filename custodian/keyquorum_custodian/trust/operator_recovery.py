@@ -22,7 +22,7 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.operators.recovery import WAITING_SECONDS, differences, open_recovery
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster, sign_roster
-from keyquorum_core.policy.seat import SteadyTime
+from keyquorum_core.policy.decision_point import SteadyTime
 from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore

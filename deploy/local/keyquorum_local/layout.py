@@ -25,8 +25,8 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.policies import load_controls
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.policies.sources import load_controls
 from keyquorum.cluster.files.documents import MAX_DOCUMENT, load_document
 from keyquorum.cluster.files.keyfiles import create_keys
 from keyquorum_core.attestation.development import (
@@ -38,7 +38,7 @@ from keyquorum_core.attestation.development import (
 from keyquorum_core.crypto.keywrap import MIN_MEMLIMIT, load_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason, StateError
-from keyquorum_core.job.basics import CHANNEL
+from keyquorum_core.job.shared_fields import CHANNEL
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin

@@ -29,18 +29,18 @@ from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.folders.foreign import _require_plain, read_foreign_folder
 from keyquorum.jobs.folders.settings import JobSettings
-from keyquorum.jobs.services.folder import SERVICE_FILE, read_service
+from keyquorum.services.folder import SERVICE_FILE, read_service
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError, printable
 from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE, read_secrets
 from keyquorum_core.job.manifest import Manifest, Subject
-from keyquorum_gpu_worker.agent.contents import ServiceContents
-from keyquorum_gpu_worker.agent.trial import try_service
-from keyquorum_gpu_worker.attempt.outputs import JobOutputs
-from keyquorum_gpu_worker.attempt.trial import try_job
+from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs
+from keyquorum_gpu_worker.jobs.attempt.trial import try_job
 from keyquorum_gpu_worker.keys import JobKeys
+from keyquorum_gpu_worker.services.contents import ServiceContents
+from keyquorum_gpu_worker.services.trial import try_service
 from keyquorum_runtime.disk.files import read_bytes
 
 Show = Callable[[str], None]

@@ -53,17 +53,17 @@ def execute(
 
 def ready() -> None:
     """Succeed if `agent run` has a lease and serves its files. For probes."""
-    from keyquorum_gpu_worker.agent.lookup import ask
+    from keyquorum_gpu_worker.services.lookup import ask
 
     with refusals():
         ask("/info")
 
 
 def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: list[str], *, pod: bool) -> NoReturn:
-    from keyquorum_gpu_worker.agent import footprint
-    from keyquorum_gpu_worker.agent.folder import ServiceFolder
-    from keyquorum_gpu_worker.agent.keeper import start_watchdog
-    from keyquorum_gpu_worker.agent.settings import FILE, FileAccess, parse_settings
+    from keyquorum_gpu_worker.services import footprint
+    from keyquorum_gpu_worker.services.folder import ServiceFolder
+    from keyquorum_gpu_worker.services.settings import FILE, FileAccess, parse_settings
+    from keyquorum_gpu_worker.services.watchdog import start_watchdog
     from keyquorum_runtime.disk.files import read_bytes
     from keyquorum_runtime.system.process import harden
 
@@ -81,8 +81,8 @@ def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: 
         footprint.prepare()
         keeper = start_watchdog(folder, for_command=command is not None)
         with loading():
-            from keyquorum_gpu_worker.agent.session import AgentSession, Exec
             from keyquorum_gpu_worker.config import load_config
+            from keyquorum_gpu_worker.services.session import AgentSession, Exec
             from keyquorum_runtime.system import logs
 
         logs.configure()

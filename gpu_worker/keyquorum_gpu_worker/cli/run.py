@@ -19,8 +19,8 @@ from keyquorum_runtime.terminal.durations import duration_option
 from keyquorum_runtime.terminal.refusals import show_refusal
 
 if TYPE_CHECKING:
-    from keyquorum_gpu_worker.job_end import JobEnd
-    from keyquorum_gpu_worker.pool.parent import JobPool
+    from keyquorum_gpu_worker.jobs.outcome import JobEnd
+    from keyquorum_gpu_worker.jobs.pool.parent import JobPool
     from keyquorum_gpu_worker.worker import Worker
 
 _STOPPED = 75  # EX_TEMPFAIL: a scheduler may start the job again
@@ -75,7 +75,7 @@ def run(
         raise typer.BadParameter("cannot be used together with a job ID", param_hint="--queue")
     with loading():
         from keyquorum_gpu_worker.config import CONFIG_NAME, load_config
-        from keyquorum_gpu_worker.pool.parent import JobPool
+        from keyquorum_gpu_worker.jobs.pool.parent import JobPool
         from keyquorum_gpu_worker.worker import Worker
         from keyquorum_runtime.system import logs
         from keyquorum_runtime.system.process import harden

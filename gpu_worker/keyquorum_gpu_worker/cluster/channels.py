@@ -22,12 +22,12 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_gpu_worker.config import load_tls
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
 from keyquorum_protos.v1.channels_pb2 import ChannelData, ProveRequest
 from keyquorum_protos.v1.channels_pb2_grpc import ChannelsStub
 from keyquorum_runtime.caller.channel import HANDSHAKE_SECONDS, Channel, Stream, carry
-from keyquorum_runtime.rpc.claimed import as_unverified, to_verify
+from keyquorum_runtime.rpc.unverified import as_unverified, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within
 

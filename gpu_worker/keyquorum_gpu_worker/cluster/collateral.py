@@ -16,9 +16,9 @@ from keyquorum_core.collateral.bundle import CollateralBundle, Signers, audience
 from keyquorum_core.collateral.endorsing import complete, endorse, spans, vendor_of
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_protos.v1 import collateral_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 from keyquorum_runtime.system.logs import logger
 
 _EVERY: Final = 300.0

@@ -18,10 +18,10 @@ from keyquorum_core.job.manifest import (
 )
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_gpu_worker.coordinator.epochs import EpochRules
+from keyquorum_gpu_worker.cluster.epochs import EpochRules
 from keyquorum_gpu_worker.legacy.protocol import protocol_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 
 
 @dataclass(frozen=True, slots=True)

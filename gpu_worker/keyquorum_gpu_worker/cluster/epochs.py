@@ -17,11 +17,11 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,10 +10,10 @@ from types import TracebackType
 from typing import Self
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
-from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, CoordinatorLink
+from keyquorum_gpu_worker.cluster.connection import QUEUE_SECONDS, CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import may_pass
+from keyquorum_runtime.rpc.unverified import hint
 from keyquorum_runtime.tracing import Span
 from keyquorum_runtime.waiting import set_within
 

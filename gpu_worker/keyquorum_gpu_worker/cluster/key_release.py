@@ -27,15 +27,15 @@ from keyquorum_core.release.clocks import EVIDENCE_SECONDS, about_clocks
 from keyquorum_core.release.presentation import sign_presentation
 from keyquorum_core.release.protocol import WINDOW_LIFETIME, WINDOW_SECONDS, WindowStatement, open_window
 from keyquorum_core.times import duration
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import QuorumLease, boottime
 from keyquorum_gpu_worker.legacy.protocol import protocol_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 
 _RELEASE_SECONDS = 60.0
 _SUSPECT_SECONDS = 1.0  # how long a worker that has the key waits for an answer that may convict a liar

@@ -26,9 +26,9 @@ from keyquorum_core.job.telemetry import (
     sign_batch,
     worker_digest,
 )
-from keyquorum_gpu_worker.coordinator.connection import QUEUE_SECONDS, CoordinatorLink
+from keyquorum_gpu_worker.cluster.connection import QUEUE_SECONDS, CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import ignored
+from keyquorum_runtime.rpc.unverified import ignored
 
 TELEMETRY_SECONDS: Final = 30.0
 _USAGE_SECONDS: Final = 10.0

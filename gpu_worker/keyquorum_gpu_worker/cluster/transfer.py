@@ -18,11 +18,11 @@ from typing import BinaryIO, TypeVar
 import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_gpu_worker.coordinator.connection import PATIENCE_SECONDS, CoordinatorLink
+from keyquorum_gpu_worker.cluster.connection import PATIENCE_SECONDS, CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.transfer import ArtifactTransfer, Waits
-from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import Backoff
+from keyquorum_runtime.rpc.unverified import hint
 
 CHUNK_BYTES = 1 << 20
 _STALL_SECONDS = 600.0

@@ -15,21 +15,21 @@ from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.attempt.outputs import JobOutputs
-from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.coordinator.data_download import read_body
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.jail import fuse
-from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.data.download import read_body
+from keyquorum_gpu_worker.data.streaming.mounting import mount_data_set
+from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
+from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs
+from keyquorum_gpu_worker.jobs.plaintext import room_for_files
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.plaintext import room_for_files
-from keyquorum_gpu_worker.streaming.mounting import mount_data_set
+from keyquorum_gpu_worker.sandbox import fuse
+from keyquorum_gpu_worker.sandbox.runner import JobRun
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1.sealing_pb2_grpc import SealingStub
 from keyquorum_runtime.caller.transfer import Waits
 from keyquorum_runtime.disk.data_sets import decrypt_body
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 
 class JobData:

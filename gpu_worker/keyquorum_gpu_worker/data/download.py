@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.transfer import patient
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.transfer import patient
+from keyquorum_gpu_worker.data.block_cache import BlockCache
 from keyquorum_runtime.blocks.transfer import CONNECTIONS, BlockTransfer
 from keyquorum_runtime.caller.transfer import Waits
 

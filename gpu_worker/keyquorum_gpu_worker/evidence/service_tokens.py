@@ -18,9 +18,9 @@ from keyquorum_core.attestation.binding import report_transcript
 from keyquorum_core.attestation.evidence import SERVICE_TOKENS, EvidenceItem
 from keyquorum_core.attestation.formats import base64url
 from keyquorum_core.attestation.formats.jwt import MAX_TOKEN, WebToken
-from keyquorum_core.attestation.formats.reference_members import bad, one_of
-from keyquorum_core.attestation.naming import hardware_item
+from keyquorum_core.attestation.formats.reference_fields import bad, one_of
 from keyquorum_core.attestation.services import MAX_SERVICES, TYPES
+from keyquorum_core.attestation.unverified_hardware import hardware_item
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.evidence.external import ask, read_url, run

@@ -29,29 +29,29 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.job.ranks import kind_of
 from keyquorum_core.operators.roster import Roster, require_in_date
-from keyquorum_gpu_worker.attempt.channel import JobChannel
-from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.execution import Execution, head_start_for
-from keyquorum_gpu_worker.attempt.interim import Interim
-from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
-from keyquorum_gpu_worker.attempt.ranks.interim import RankInterim
-from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
-from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments, open_documents
-from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
-from keyquorum_gpu_worker.coordinator.key_release import may_get_quorum, obtain_key
-from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
-from keyquorum_gpu_worker.coordinator.transfer import CHUNK_BYTES, patient, upload
-from keyquorum_gpu_worker.jail.head_start import HeadStart
-from keyquorum_gpu_worker.job_end import LAPSED, NOT_RUN, JobEnd, JobOutcome
+from keyquorum_gpu_worker.cluster.documents import JobDocuments, open_documents
+from keyquorum_gpu_worker.cluster.heartbeat import Heartbeat
+from keyquorum_gpu_worker.cluster.key_release import may_get_quorum, obtain_key
+from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
+from keyquorum_gpu_worker.cluster.transfer import CHUNK_BYTES, patient, upload
+from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.jobs.attempt.channel import JobChannel
+from keyquorum_gpu_worker.jobs.attempt.context import JobLostError, Surroundings
+from keyquorum_gpu_worker.jobs.attempt.execution import Execution, head_start_for
+from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
+from keyquorum_gpu_worker.jobs.attempt.ranks.execution import RankExecution
+from keyquorum_gpu_worker.jobs.attempt.ranks.live_artifacts import RankInterim
+from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import Meeting
+from keyquorum_gpu_worker.jobs.outcome import LAPSED, NOT_RUN, JobEnd, JobOutcome
+from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, keep, with_lasting_cause
 from keyquorum_gpu_worker.machine.gpus import take_gpus
-from keyquorum_gpu_worker.plaintext import EncryptedArtifact
+from keyquorum_gpu_worker.sandbox.early_start import HeadStart
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, shown, to_verify
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.retry import insist
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, shown, to_verify
 
 __all__ = ["JobLostError", "Surroundings", "run_one"]
 

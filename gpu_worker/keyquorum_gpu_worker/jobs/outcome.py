@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 
 from keyquorum_core.errors import KeyquorumError, Reason, printable
 from keyquorum_core.job.manifest import ArtifactDigest, ResultStatement, sign_result
-from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.keys import JobKeys, wipe
+from keyquorum_gpu_worker.sandbox.runner import JobRun
 
 NOT_RUN = 126
 """Exit code of a job that was not run, as a shell uses it for "cannot execute"."""

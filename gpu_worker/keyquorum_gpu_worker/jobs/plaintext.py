@@ -17,8 +17,8 @@ from keyquorum_core.job.attachments import APART, FOLDER, MAX_FILES, PACKS, PRIV
 from keyquorum_core.job.bundle import BundleFile, BundleLimits, FileDigest, read_bundle, write_bundle
 from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure
 from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure
 
 _COPY_BYTES = 1 << 20
 

@@ -12,11 +12,11 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.epochs import EpochRules, confirm, rules_of
-from keyquorum_gpu_worker.coordinator.standing import require_standing
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.epochs import EpochRules, confirm, rules_of
+from keyquorum_gpu_worker.services.lease_confirmation import require_standing
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 
 
 class WorkerProtocol(NamedTuple):

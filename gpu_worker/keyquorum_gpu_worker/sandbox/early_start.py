@@ -16,11 +16,11 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import kernel, spare
-from keyquorum_gpu_worker.jail.launcher import SandboxSpec
-from keyquorum_gpu_worker.jail.processes import children_of, end_all
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
+from keyquorum_gpu_worker.sandbox import kernel, spare
+from keyquorum_gpu_worker.sandbox.launcher import SandboxSpec
+from keyquorum_gpu_worker.sandbox.processes import children_of, end_all
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user, specify
 
 
 class HeadStart:

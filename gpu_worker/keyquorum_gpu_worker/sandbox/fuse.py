@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from keyquorum_gpu_worker.jail import kernel, namespaces
+from keyquorum_gpu_worker.sandbox import kernel, namespaces
 
 READ_AHEAD: Final = 8 << 20
 """How many bytes of a mapped file the kernel asks for before a program needs them."""

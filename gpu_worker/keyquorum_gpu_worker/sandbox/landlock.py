@@ -11,7 +11,7 @@ import os
 import struct
 from collections.abc import Iterable
 
-from keyquorum_gpu_worker.jail.kernel import landlock_abi, landlock_allow, landlock_enforce, landlock_ruleset
+from keyquorum_gpu_worker.sandbox.kernel import landlock_abi, landlock_allow, landlock_enforce, landlock_ruleset
 
 __all__ = ["DEVICES", "KERNEL", "SOCKETS_ABI", "SYSTEM", "confine", "landlock_abi"]
 

@@ -1,9 +1,9 @@
 """The launcher of a job: a child process that confines itself step by step and then executes the job.
 
-``python -I -m keyquorum_gpu_worker.jail.launcher FD`` reads a :class:`SandboxSpec` from standard input. It reports on
-descriptor FD, one JSON object per line: ``{"event": "jailed", "layers": {…}}`` just before the job starts, then
-``{"event": "ended", "code": …, "signal": …}``. After a failed step it reports
-``{"event": "refused", "step": …, "error": …}``. There are three processes:
+``python -I -m keyquorum_gpu_worker.sandbox.launcher FD`` reads a :class:`SandboxSpec` from standard input. It reports
+on descriptor FD, one JSON object per line: ``{"event": "jailed", "layers": {…}}`` just before the job starts, then
+``{"event": "ended", "code": …, "signal": …}``. After a failed step it reports ``{"event": "refused", "step": …,
+"error": …}``. There are three processes:
 
 * The launcher enters the namespaces and waits. It is killed if the worker ends.
 * The supervisor is the first process of the job's process namespace. It collects ended processes. When it ends, the
@@ -34,9 +34,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import NoReturn
 
-from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, notifications, own_root, seccomp
-from keyquorum_gpu_worker.jail.served_files import ServedFiles, ThreadNames, stand_ins
-from keyquorum_gpu_worker.jail.served_sockets import Loopback, ServedSockets
+from keyquorum_gpu_worker.sandbox import kernel, landlock, namespaces, notifications, own_root, seccomp
+from keyquorum_gpu_worker.sandbox.served_files import ServedFiles, ThreadNames, stand_ins
+from keyquorum_gpu_worker.sandbox.served_sockets import Loopback, ServedSockets
 
 REFUSED_STATUS = 125
 NO_PROGRAM = "no such program"

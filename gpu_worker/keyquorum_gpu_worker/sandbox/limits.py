@@ -17,10 +17,10 @@ from collections.abc import Callable
 
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.times import duration
-from keyquorum_gpu_worker.jail.namespaces import private_bytes_used
-from keyquorum_gpu_worker.jail.processes import Usage, exact_memory, usage_of
-from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, ScratchFolder, measure
-from keyquorum_gpu_worker.jail.specification import most_processes
+from keyquorum_gpu_worker.sandbox.namespaces import private_bytes_used
+from keyquorum_gpu_worker.sandbox.processes import Usage, exact_memory, usage_of
+from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, ScratchFolder, measure
+from keyquorum_gpu_worker.sandbox.specification import most_processes
 
 LOOK_SECONDS = 0.2
 _SHARE = 0.005

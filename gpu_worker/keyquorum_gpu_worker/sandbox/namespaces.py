@@ -5,7 +5,7 @@ The job is then confined only by seccomp and by Landlock or another user, and th
 
 In its namespaces, the job has only a loopback interface of its own, and on several machines the tunnel to its other
 ranks. It cannot see or signal other processes. If its first process ends, all of its processes end.
-:mod:`~keyquorum_gpu_worker.jail.own_root` arranges its files.
+:mod:`~keyquorum_gpu_worker.sandbox.own_root` arranges its files.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.own_root import PRIVATE
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.sandbox.own_root import PRIVATE
 
 HOST_NAME = "job"
 _SIOCSIFFLAGS, _SIOCSIFADDR, _IFF_UP = 0x8914, 0x8916, 1
@@ -154,7 +154,7 @@ def _device_of(path: str) -> int:
 @cache
 def allowed() -> bool:
     """Whether this process may create namespaces. A child process tries it, because it cannot be undone."""
-    attempt = "from keyquorum_gpu_worker.jail import namespaces; raise SystemExit(not namespaces.enter().entered)"
+    attempt = "from keyquorum_gpu_worker.sandbox import namespaces; raise SystemExit(not namespaces.enter().entered)"
     tried = subprocess.run([sys.executable, "-I", "-c", attempt], env={}, capture_output=True, check=False)
     return tried.returncode == 0
 

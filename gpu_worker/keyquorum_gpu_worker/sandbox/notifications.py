@@ -17,7 +17,7 @@ import struct
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from keyquorum_gpu_worker.jail import kernel, seccomp
+from keyquorum_gpu_worker.sandbox import kernel, seccomp
 
 _RECEIVE, _SEND, _IS_VALID, _ADD_DESCRIPTOR, _SET_FLAGS = 0xC0502100, 0xC0182101, 0x40082102, 0x40182103, 0x40082104
 _CONTINUE, _ADD_AND_SEND, _WAKE_ON_THIS_CPU = 1, 2, 1

@@ -18,7 +18,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.sandbox import kernel
 
 PRIVATE = ("/tmp", "/dev/shm")  # noqa: S108 - the job gets its own empty, limited file systems there
 TERMINALS = "/dev/pts"

@@ -17,13 +17,13 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import kernel, spare
-from keyquorum_gpu_worker.jail.head_start import HeadStart
-from keyquorum_gpu_worker.jail.launcher import NO_PROGRAM
-from keyquorum_gpu_worker.jail.limits import LOOK_SECONDS, Watch
-from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
+from keyquorum_gpu_worker.sandbox import kernel, spare
+from keyquorum_gpu_worker.sandbox.early_start import HeadStart
+from keyquorum_gpu_worker.sandbox.launcher import NO_PROGRAM
+from keyquorum_gpu_worker.sandbox.limits import LOOK_SECONDS, Watch
+from keyquorum_gpu_worker.sandbox.processes import children_of, descendants, end_all
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user, specify
 
 CHECK_SECONDS = 900
 """The limit for a job that checks the machine. It ends a job that hangs, and is far above what a slow machine needs."""

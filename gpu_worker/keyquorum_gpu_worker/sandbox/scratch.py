@@ -28,7 +28,7 @@ from types import TracebackType
 from typing import Self
 
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_gpu_worker.jail import fscrypt, fuse
+from keyquorum_gpu_worker.sandbox import fscrypt, fuse
 
 _NAME = re.compile(r"keyquorum-job-([0-9]{1,10})-[0-9a-f]{16}")
 _MEMORY = ("tmpfs", "ramfs")

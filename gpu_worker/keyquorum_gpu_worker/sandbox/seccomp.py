@@ -20,7 +20,7 @@ import platform
 import struct
 from collections.abc import Collection
 
-from keyquorum_gpu_worker.jail.kernel import prctl, system_call
+from keyquorum_gpu_worker.sandbox.kernel import prctl, system_call
 
 _ARCHITECTURES = {"x86_64": (0xC000003E, 0), "aarch64": (0xC00000B7, 1)}  # AUDIT_ARCH_…, column of the tables
 

@@ -14,10 +14,10 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.namespaces import closed_ancestors
-from keyquorum_gpu_worker.jail.notifications import Handler, SystemCall
-from keyquorum_gpu_worker.jail.own_root import inside
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.sandbox.namespaces import closed_ancestors
+from keyquorum_gpu_worker.sandbox.notifications import Handler, SystemCall
+from keyquorum_gpu_worker.sandbox.own_root import inside
 
 SHARED_MEMORY = "/dev/shm"  # noqa: S108 - only the name; the files are in the job's folder
 _THREAD_NAME = re.compile(r"/proc/(?:self|[0-9]+)/task/([0-9]+)/comm|/proc/(?:thread-self|self)/comm")

@@ -20,10 +20,10 @@ import struct
 import threading
 from collections.abc import Callable, Sequence
 
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.notifications import Handler, SystemCall
-from keyquorum_gpu_worker.jail.processes import descendants
-from keyquorum_gpu_worker.jail.served_files import opened_inside
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.sandbox.notifications import Handler, SystemCall
+from keyquorum_gpu_worker.sandbox.processes import descendants
+from keyquorum_gpu_worker.sandbox.served_files import opened_inside
 
 _TCP_MD5SIG_EXT, _FOR_A_PREFIX = 32, 1
 _MOST_UNCONNECTED = 512

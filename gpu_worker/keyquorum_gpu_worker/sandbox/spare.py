@@ -18,9 +18,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import IO
 
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.launcher import TEMPLATE
-from keyquorum_gpu_worker.jail.specification import PATH
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.sandbox.launcher import TEMPLATE
+from keyquorum_gpu_worker.sandbox.specification import PATH
 
 _ANSWER_SECONDS = 5.0
 
@@ -42,7 +42,7 @@ _copies: list[Launcher] = []
 
 def _start(arguments: Sequence[object], stdin: int, stdout: int, kept: Sequence[int]) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
-        [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail.launcher", *map(str, arguments)],
+        [sys.executable, "-I", "-m", "keyquorum_gpu_worker.sandbox.launcher", *map(str, arguments)],
         stdin=stdin,
         stdout=stdout,
         stderr=subprocess.STDOUT,

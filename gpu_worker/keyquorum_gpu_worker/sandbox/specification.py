@@ -16,10 +16,10 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import fuse, kernel, landlock, namespaces
-from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS, SandboxSpec
-from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
-from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, ScratchFolder
+from keyquorum_gpu_worker.sandbox import fuse, kernel, landlock, namespaces
+from keyquorum_gpu_worker.sandbox.launcher import OWN_FOLDERS, SandboxSpec
+from keyquorum_gpu_worker.sandbox.own_root import PRIVATE, inside
+from keyquorum_gpu_worker.sandbox.scratch import MAX_ENTRIES, ScratchFolder
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
 NETWORK_PROGRAMS = f"{OWN_FOLDERS}/network"

@@ -10,9 +10,10 @@ See docs/guides/owner/services.md.
 - ``trial``: runs a service's command without a cluster
 - ``http_interface``: the HTTP interface of confidential-containers
 - ``lookup``: reads a secret for the service's program
-- ``keeper``: a second process, which ends the service even if the agent cannot
+- ``watchdog``: a second process, which ends the service even if the agent cannot
 - ``confinement``: starts the service's command
 - ``footprint``: keeps the memory small
 - ``folder``: the folder in memory, and its erasure
 - ``port``: connects a channel to the command's port
+- ``lease_confirmation``: asks the present custodians about a service of an earlier quorum rule
 """

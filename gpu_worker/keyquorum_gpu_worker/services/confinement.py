@@ -15,8 +15,8 @@ from typing import Final, NoReturn
 
 import keyquorum_core
 import keyquorum_gpu_worker
-from keyquorum_gpu_worker.agent.folder import MEMORY
-from keyquorum_gpu_worker.jail import kernel, landlock, own_root, seccomp
+from keyquorum_gpu_worker.sandbox import kernel, landlock, own_root, seccomp
+from keyquorum_gpu_worker.services.folder import MEMORY
 
 INSIDE: Final = "/keyquorum"
 """Where the command sees the folders ``code``, ``secrets`` and ``data``."""

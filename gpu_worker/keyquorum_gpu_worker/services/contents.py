@@ -19,11 +19,11 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.private import reveal
 from keyquorum_core.job.service import MAX_BUNDLE, PACKAGES_MOUNT
 from keyquorum_core.release.job_binding import JobBinding
-from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.agent.settings import FileAccess, Placement
-from keyquorum_gpu_worker.coordinator.data_download import read_body
-from keyquorum_gpu_worker.jail import fuse
-from keyquorum_gpu_worker.streaming.mounting import mount_data_set
+from keyquorum_gpu_worker.data.download import read_body
+from keyquorum_gpu_worker.data.streaming.mounting import mount_data_set
+from keyquorum_gpu_worker.sandbox import fuse
+from keyquorum_gpu_worker.services.leasing import Leasing
+from keyquorum_gpu_worker.services.settings import FileAccess, Placement
 from keyquorum_runtime.disk.data_sets import decrypt_body
 from keyquorum_runtime.system.logs import logger
 

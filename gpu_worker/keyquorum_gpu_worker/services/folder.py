@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_gpu_worker.agent.settings import SOCKET
-from keyquorum_gpu_worker.jail import fuse, kernel
-from keyquorum_gpu_worker.jail.scratch import file_system_of, remove_tree
+from keyquorum_gpu_worker.sandbox import fuse, kernel
+from keyquorum_gpu_worker.sandbox.scratch import file_system_of, remove_tree
+from keyquorum_gpu_worker.services.settings import SOCKET
 
 MEMORY: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE")
 _PRIVATE: Final = "/dev/shm"  # noqa: S108 - a new file system hides it

@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from http import HTTPStatus
 from typing import Final
 
-from keyquorum_gpu_worker.agent.lookup import resource_path
+from keyquorum_gpu_worker.services.lookup import resource_path
 
 _REQUEST: Final = re.compile(rb"([A-Z]{1,16}) (/[!->@-~]*)(?:\?[!-~]*)? HTTP/1\.[01]\r\n")
 _HOST: Final = re.compile(rb"^host:[ \t]*([^\r\n]*)", re.IGNORECASE | re.MULTILINE)

@@ -23,10 +23,10 @@ from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy import revocation_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 
 async def require_standing(link: CoordinatorLink, roster: Roster, manifest: Manifest, subject: bytes) -> None:

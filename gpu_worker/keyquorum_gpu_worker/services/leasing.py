@@ -16,12 +16,12 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
+from keyquorum_gpu_worker.cluster.collateral import DeliveredCollateral
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.documents import rules_of
+from keyquorum_gpu_worker.cluster.key_release import gather
+from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
-from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.documents import rules_of
-from keyquorum_gpu_worker.coordinator.key_release import gather
-from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import QuorumLease, boottime
 from keyquorum_gpu_worker.legacy.protocol import protocol_of
@@ -29,7 +29,7 @@ from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_protos.v1.sealing_pb2 import GetJobDataRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
-from keyquorum_runtime.rpc.claimed import hint, ignored, part, to_verify
+from keyquorum_runtime.rpc.unverified import hint, ignored, part, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
-from keyquorum_gpu_worker.agent.settings import FOLDER, SOCKET
+from keyquorum_gpu_worker.services.settings import FOLDER, SOCKET
 
 _NAME: Final = re.compile(r"\w[\w.-]{0,63}((/\w[\w.-]{0,63}){2})?", re.ASCII)
 

@@ -11,9 +11,9 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import PACKAGES_MOUNT
-from keyquorum_gpu_worker.environment.provider import ALWAYS
-from keyquorum_gpu_worker.environment.software import install
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, remove_tree
+from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
+from keyquorum_gpu_worker.jobs.environment.software import install
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, remove_tree
 
 
 def require_python(manifest: Manifest) -> None:

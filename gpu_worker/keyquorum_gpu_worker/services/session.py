@@ -22,25 +22,31 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import PACKAGES_MOUNT
 from keyquorum_core.release.answers import in_words
 from keyquorum_core.times import moment
-from keyquorum_gpu_worker.agent.confinement import INSIDE, ConfinedCommand
-from keyquorum_gpu_worker.agent.contents import (
+from keyquorum_gpu_worker.cluster.channels import ChannelEnd, ChannelTarget
+from keyquorum_gpu_worker.config import WorkerConfig
+from keyquorum_gpu_worker.lease import JobLease, QuorumLease, boottime, keep
+from keyquorum_gpu_worker.sandbox.specification import (
+    PATH,
+    choose_user,
+    device_groups,
+    gpu_devices,
+    interpreter_folders,
+)
+from keyquorum_gpu_worker.services.confinement import INSIDE, ConfinedCommand
+from keyquorum_gpu_worker.services.contents import (
     ServiceContents,
     open_bundle,
     placements,
     write_code,
     write_files,
 )
-from keyquorum_gpu_worker.agent.folder import ServiceFolder
-from keyquorum_gpu_worker.agent.footprint import return_memory
-from keyquorum_gpu_worker.agent.http_interface import SecretServer
-from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.agent.packages import ServicePackages, require_python
-from keyquorum_gpu_worker.agent.port import CommandPort
-from keyquorum_gpu_worker.agent.settings import AgentSettings, FileAccess
-from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.coordinator.channels import ChannelEnd, ChannelTarget
-from keyquorum_gpu_worker.jail.specification import PATH, choose_user, device_groups, gpu_devices, interpreter_folders
-from keyquorum_gpu_worker.lease import JobLease, QuorumLease, boottime, keep
+from keyquorum_gpu_worker.services.folder import ServiceFolder
+from keyquorum_gpu_worker.services.footprint import return_memory
+from keyquorum_gpu_worker.services.http_interface import SecretServer
+from keyquorum_gpu_worker.services.leasing import Leasing
+from keyquorum_gpu_worker.services.packages import ServicePackages, require_python
+from keyquorum_gpu_worker.services.port import CommandPort
+from keyquorum_gpu_worker.services.settings import AgentSettings, FileAccess
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within

@@ -14,17 +14,17 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.agent.contents import ServiceContents, write_code
-from keyquorum_gpu_worker.agent.folder import ServiceFolder
-from keyquorum_gpu_worker.agent.keeper import start_watchdog
-from keyquorum_gpu_worker.agent.packages import ServicePackages, require_python
-from keyquorum_gpu_worker.agent.session import Exec, command_of
-from keyquorum_gpu_worker.agent.settings import FileAccess
-from keyquorum_gpu_worker.attempt.trial import copy_sample
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.specification import choose_user
+from keyquorum_gpu_worker.jobs.attempt.trial import copy_sample
+from keyquorum_gpu_worker.jobs.plaintext import FileWriter
 from keyquorum_gpu_worker.lease import boottime
-from keyquorum_gpu_worker.plaintext import FileWriter
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.sandbox.specification import choose_user
+from keyquorum_gpu_worker.services.contents import ServiceContents, write_code
+from keyquorum_gpu_worker.services.folder import ServiceFolder
+from keyquorum_gpu_worker.services.packages import ServicePackages, require_python
+from keyquorum_gpu_worker.services.session import Exec, command_of
+from keyquorum_gpu_worker.services.settings import FileAccess
+from keyquorum_gpu_worker.services.watchdog import start_watchdog
 
 _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1  # netdevice(7)
 

@@ -19,9 +19,9 @@ import time
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from keyquorum_gpu_worker.agent.confinement import ConfinedCommand
-from keyquorum_gpu_worker.agent.folder import ServiceFolder
-from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.services.confinement import ConfinedCommand
+from keyquorum_gpu_worker.services.folder import ServiceFolder
 
 _LOOK_SECONDS: Final = 1.0  # select() does not count the time of a suspension
 _DYING_SECONDS: Final = 10  # a killed process needs time to give back much memory

@@ -19,9 +19,9 @@ from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_core.job.artifact import EncryptingWriter, binding, ciphertext_size
 from keyquorum_core.job.bundle import BLOCK_BYTES, BundleLimits, bundle_size, write_bundle
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
+from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.plaintext import EncryptedArtifact
 
 _LOG_BYTES: Final = 256 << 10
 _HEADER_BYTES: Final = (3 << 20) + 4096  # what a result's bundle can have beyond the output limit

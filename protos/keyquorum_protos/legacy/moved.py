@@ -4,7 +4,7 @@ from typing import Final
 
 MODULES: Final = {
     "keyquorum_protos.wire": "keyquorum_runtime",
-    "keyquorum_protos.wire.ahead": "keyquorum_runtime.rpc.ahead",
+    "keyquorum_protos.wire.ahead": "keyquorum_runtime.rpc.read_ahead",
     "keyquorum_protos.wire.atomic": "keyquorum_runtime.disk.atomic",
     "keyquorum_protos.wire.caller_tls": "keyquorum_runtime.tls.caller_tls",
     "keyquorum_protos.wire.certificates": "keyquorum_runtime.tls.certificates",

@@ -25,9 +25,9 @@ from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direc
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, BlockLayout, split_digests
 from keyquorum_runtime.blocks.read_urls import ReadUrls
 from keyquorum_runtime.blocks.write_urls import WriteUrls
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, ignored, to_verify
 from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, hint, ignored, to_verify
 
 T = TypeVar("T")
 _Exchange = Callable[[str, str, int], Awaitable[T]]

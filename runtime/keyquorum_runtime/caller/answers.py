@@ -6,8 +6,8 @@ from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import CustodianAnswer
 from keyquorum_protos.v1.coordinator_pb2 import AnswerEvent
 from keyquorum_protos.v1.custodian_pb2 import ReleaseAnswer
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
 from keyquorum_runtime.rpc.errors import from_status
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 
 
 def share_in(message: ReleaseAnswer, custodian: str) -> CustodianAnswer:

@@ -19,7 +19,7 @@ from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.blocks.direct import Direct
 from keyquorum_runtime.caller.connection import CoordinatorConnection
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint
 
 _LANES: Final = 4
 _WRITERS: Final = 6  # with the blocks that are not yet recorded, they fit into what a sender keeps for another attempt

@@ -14,7 +14,7 @@ import grpc.aio
 from keyquorum_core.channel import MAX_RECORD, ChannelRecords, RecordKind
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError, printable
 from keyquorum_protos.v1.channels_pb2 import ChannelData
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 from keyquorum_runtime.waiting import end_tasks
 
 HANDSHAKE_SECONDS: Final = 30.0

@@ -14,9 +14,9 @@ import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1.coordinator_pb2_grpc import ArtifactsStub
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified
 from keyquorum_runtime.rpc.errors import from_rpc_error, sent_status
 from keyquorum_runtime.rpc.retry import Backoff
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified
 from keyquorum_runtime.tls.caller_tls import CallerTls
 
 Request = TypeVar("Request")

@@ -28,10 +28,10 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.blocks.direct import DETOUR_SECONDS
 from keyquorum_runtime.caller.blocks import DetourError, read_blocks, write_blocks
 from keyquorum_runtime.caller.connection import CoordinatorConnection
-from keyquorum_runtime.rpc.ahead import ahead
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, to_verify
+from keyquorum_runtime.rpc.read_ahead import ahead
 from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, hint, to_verify
 
 _PIECE_BYTES: Final = 1 << 20
 _AHEAD: Final = 4  # pieces that are prepared while earlier ones are sent

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
+from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import sponsor_phrase
-from keyquorum_core.joining.words import parse_phrase
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.terminal.wrapping import echo

@@ -20,9 +20,9 @@ from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document, read_members
+from keyquorum_core.joining.fingerprint_phrase import words_of
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS, Revocations

@@ -14,8 +14,8 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment, span
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.outlook.prospects import Prospect
-from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults
+from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults
+from keyquorum_runtime.readiness.verdicts import Prospect
 
 State = Literal["healthy", "degraded", "failing"]
 CLUSTER_STATES: Final[tuple[State, ...]] = ("healthy", "degraded", "failing")

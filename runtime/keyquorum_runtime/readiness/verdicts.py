@@ -16,17 +16,17 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from keyquorum_core.causes import by_custodian
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.refusal_causes import by_custodian
 from keyquorum_core.survival import survival
 from keyquorum_core.times import LAST_SECOND
 from keyquorum_protos.v1 import outlook_pb2 as pb
-from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.storage import StorageFaults
-from keyquorum_runtime.outlook.subjects import ANY, ANY_KEY, KINDS, MAX_CLASSIFICATIONS, MAX_SUBJECTS, classification
+from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.storage import StorageFaults
+from keyquorum_runtime.readiness.subjects import ANY, ANY_KEY, KINDS, MAX_CLASSIFICATIONS, MAX_SUBJECTS, classification
 
 STATES: Final = ("works", "fails", "ended", "unknown")
 _NOUNS: Final = {"data": "data set"}

@@ -3,9 +3,9 @@
 - ``errors``: sends errors over gRPC, and reads them
 - ``guard``: checks which roles may call each RPC
 - ``dispatch``: makes a server accept calls with less work
-- ``claimed``: the type of what only the coordinator says
+- ``unverified``: the type of what only the coordinator says
 - ``retry``: waits between attempts to reach a peer
-- ``ahead``: reads a stream ahead of its consumer
+- ``read_ahead``: reads a stream ahead of its consumer
 - ``sending``: sends a stream, and keeps the refusal of a server that ends it early
 - ``restore_id``: tells a restored coordinator from the one that it replaces
 - ``paging``: divides long lists into several answers

@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Any
 
 from keyquorum_core.changes import handover, owners, transfers, waiting
-from keyquorum_core.changes.decided import CommitDeclaration
+from keyquorum_core.changes.commit_declarations import CommitDeclaration
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer, undated
+from keyquorum_core.changes.derived_entries import first_named, renamed
 from keyquorum_core.changes.rules import ledger_entry_of, name_of
-from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.job.data_notice import DataNotice

@@ -10,7 +10,7 @@ from keyquorum_core.changes.approvals import Approval, ApprovalRequest, approved
 from keyquorum_core.changes.rules import NO_HISTORY, ledger_entry_of, name_of, next_history
 from keyquorum_core.changes.statement import LedgerStatement, TopicState
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.legacy import revocation_lists

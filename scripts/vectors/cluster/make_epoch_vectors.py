@@ -10,13 +10,13 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, Cancellation, ceremony_topic, consent_topic
+from keyquorum_core.changes.derived_entries import REVOKED_POLICIES, revoked_roster
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure, epoch_topic, key_topic
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import ledger_entry_of, name_of
-from keyquorum_core.changes.standing import REVOKED_POLICIES, revoked_roster
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import sign_many
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin

@@ -1,9 +1,9 @@
 """Writes docs/spec/vectors/joining.json."""
 
+from keyquorum_core.joining.fingerprint_phrase import WORDS
 from keyquorum_core.joining.link import BoardLink, pin_of
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import sponsor_phrase
-from keyquorum_core.joining.words import WORDS
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_runtime.joining.roster_reports import RosterReport
 from scripts.vectors.vector_files import b64, fixed, identity, write

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from keyquorum_core.leaves import types as v
+from keyquorum_core.entries import types as v
 from keyquorum_core.release.protocol import ReleaseEntry
 
 TARGET = Path(__file__).resolve().parents[3] / "docs" / "spec" / "vectors" / "leaves.json"

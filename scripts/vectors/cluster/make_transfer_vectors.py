@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from keyquorum_core.changes import owners, standing, transfers, waiting
+from keyquorum_core.changes import derived_entries, owners, transfers, waiting
 from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
@@ -194,13 +194,18 @@ def _replaced_operators(listed: bytes) -> list[_Row]:
             "its roster is revoked",
             ending,
             "ok",
-            {Topic("revocations"): "1", standing.revoked_roster(later.digest): "revoked"},
+            {Topic("revocations"): "1", derived_entries.revoked_roster(later.digest): "revoked"},
         ),
         _counts("the new order: cancelled", again, b.id, {_mark(again): "cancelled"}),
         ("an order under that roster", third, "ok", {value.topic: "", _mark(third): f"waiting {BOB.fingerprint}"}),
         _accepts("that order: accepted", third),
         _counts("that order: counted once", third, a.id, {}),
-        ("the roster's lift", lift, "ok", {Topic("revocations"): "1", standing.revoked_roster(later.digest): "lifted"}),
+        (
+            "the roster's lift",
+            lift,
+            "ok",
+            {Topic("revocations"): "1", derived_entries.revoked_roster(later.digest): "lifted"},
+        ),
         _counts("that order: cancelled", third, b.id, {_mark(third): "cancelled"}),
     ]
 
@@ -267,7 +272,7 @@ def ledger() -> list[_Row]:
         ("accepted after the cancellation", acceptance(first, now=NOW + 1), "STATE", {}),
         ("a transfer that ignores the cancellation", transfer(TO_BOB, "alice", first), "ROLLBACK", {}),
         ("a second transfer", second, "ok", {topic: "", _mark(second): f"waiting {bob} {alice}"}),
-        ("a revocation", revoke, "ok", {Topic("revocations"): "1", standing.revoked(alice): "revoked"}),
+        ("a revocation", revoke, "ok", {Topic("revocations"): "1", derived_entries.revoked(alice): "revoked"}),
         ("counted after the revocation", waited(second, a), "STATE", {}),
         ("a change of a revoked owner", owned(data), "REVOKED", {}),
         ("the owner poses as the operators", transfer(replace(TO_BOB, by_operators=True), "alice"), "SIGNATURE", {}),
@@ -281,7 +286,7 @@ def ledger() -> list[_Row]:
             "a lift",
             revocations([], [alice], revoke),
             "ok",
-            {Topic("revocations"): "1", standing.revoked(alice): "lifted"},
+            {Topic("revocations"): "1", derived_entries.revoked(alice): "lifted"},
         ),
         ("a change of a retired identity", owned(replace(data, name="other")), "UNKNOWN_OWNER", {}),
         (
@@ -294,12 +299,12 @@ def ledger() -> list[_Row]:
         *_heirs_lists(replace(data, signer=BOB)),
         ("a kind that no heir signs for a retired identity", owned(cipher, "bob"), "UNKNOWN_OWNER", {}),
         ("back to a retired identity", transfer(OwnerTransfer("bob", BOB, "alice", alice), "bob"), "UNKNOWN_OWNER", {}),
-        ("members", members, "ok", {Topic("members"): "1", standing.first_named("alice"): "aa" * 32}),
+        ("members", members, "ok", {Topic("members"): "1", derived_entries.first_named("alice"): "aa" * 32}),
         (
             "the same name for another request",
             change("members", {"owner alice": "bb" * 32}, "ann", replaces=name_of(members).digest),
             "ok",
-            {Topic("members"): "1", standing.renamed("alice"): "bb" * 32},
+            {Topic("members"): "1", derived_entries.renamed("alice"): "bb" * 32},
         ),
         *_one_name(),
         *_kept_back(),

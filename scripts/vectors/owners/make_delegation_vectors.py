@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 from keyquorum_core.attestation.formats.base64url import encode
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.crypto.delegate import Delegate
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.key_request import KeyRequest, delegate_sha256
 from keyquorum_core.workloads import KEY_SET_SECONDS, FetchedKey, IssuerKeys, Login, audience, sealing_info

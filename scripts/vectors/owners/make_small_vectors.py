@@ -11,8 +11,8 @@ from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.ciphertext import SlotKey
 from keyquorum_core.release.key_request import KEY_REQUEST_TYPE, KEY_REQUEST_TYPE_2, KeyRequest
+from keyquorum_core.release.reserve_copy import STOCK_TYPE, ReserveCopy, reserve_digest, sign_reserve
 from keyquorum_core.release.slots import SlotScope
-from keyquorum_core.release.stock_copy import STOCK_TYPE, ReserveCopy, reserve_digest, sign_reserve
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, flip, identity, recipient, write
 
 ALICE = identity("alice")

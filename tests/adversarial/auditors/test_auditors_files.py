@@ -11,8 +11,8 @@ import pytest
 
 from keyquorum.cli import run
 from keyquorum.cluster.profile import load_profile
-from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import NOTHING, AlarmEntry, ChangeEntry, TelemetryEntry
+from keyquorum_core.entries.successor_ledger import continue_from
+from keyquorum_core.entries.types import NOTHING, AlarmEntry, ChangeEntry, TelemetryEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.notes import NoteSignature
 from tests.support.boards.lying_board import founded, made

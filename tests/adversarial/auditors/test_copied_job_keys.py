@@ -2,8 +2,8 @@
 
 import pytest
 
-from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.methods import _pack
+from keyquorum.services.folder import read_service
+from keyquorum.services.methods import _pack
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.options import JobOptions

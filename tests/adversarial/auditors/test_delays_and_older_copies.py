@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.admin.audit.watch import Monitor, Watching
-from keyquorum.admin.audit.watch_state import WatchState
+from keyquorum.addons.audit.watch import Monitor, Watching
+from keyquorum.addons.audit.watch_state import WatchState
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.source import DirectorySource
 from tests.support.boards.lying_board import founded, made

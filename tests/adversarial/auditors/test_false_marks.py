@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum.addons.console.holdings import HoldingRow, SearchListing
+from keyquorum.addons.console.rendering import render
+from keyquorum.admin.status.commands.view import _prospect, _prospects
 from keyquorum.cli import run
-from keyquorum.cli.ui.cluster import _prospect, _prospects
-from keyquorum.console.holdings import HoldingRow, SearchListing
-from keyquorum.console.rendering import render
-from keyquorum_core.backup.testimony import TESTIMONY_TYPE_2
+from keyquorum_core.backup.recovery_statements import TESTIMONY_TYPE_2
 from keyquorum_core.crypto.signing import Identity, Unverified, sign
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import pytest
 
 import keyquorum
+from keyquorum.addons.prepare.api import TOOL
+from keyquorum.addons.prepare.budget import PrivacyLedger
+from keyquorum.addons.prepare.pipeline import parse_pipeline
+from keyquorum.addons.prepare.running import run
 from keyquorum.jobs.folders.folder import read_folder
-from keyquorum.prepare.api import TOOL
-from keyquorum.prepare.budget import PrivacyLedger
-from keyquorum.prepare.pipeline import parse_pipeline
-from keyquorum.prepare.running import run
 from keyquorum_core.policy.facts import DataFacts, JobFacts, WorkerFacts
 from tests.support import policies
 from tests.support.jobs.manifests import MANIFEST

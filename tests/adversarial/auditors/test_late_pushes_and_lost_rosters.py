@@ -7,7 +7,7 @@ import pytest
 from keyquorum.data import push_pull
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
-from keyquorum.jobs.services import methods
+from keyquorum.services import methods
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import sign_roster
 from tests.support.bed.cluster import connect, fails, next_roster, running_cluster, scene

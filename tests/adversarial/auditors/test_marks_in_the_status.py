@@ -8,8 +8,8 @@ from collections import Counter, defaultdict
 import pytest
 from rich.console import Console
 
-from keyquorum.cli.ui.cluster import view
-from keyquorum.console.rendering import render
+from keyquorum.addons.console.rendering import render
+from keyquorum.admin.status.commands.view import view
 from tests.support.bed.cluster import connect, running_cluster, scene
 
 __all__ = ["running_cluster", "scene"]

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.audit.watch import EventKind, Monitor, Watching, WatchState
+from keyquorum.addons.audit.watch import EventKind, Monitor, Watching, WatchState
 from keyquorum.cluster.ledger.source import DirectorySource
-from keyquorum_coordinator.ledger.decided_rosters import QUESTION
+from keyquorum_coordinator.ledger.committed_rosters import QUESTION
 from keyquorum_custodian.server.calls.statements import state
 from tests.support.logs.roster_decisions import CORRUPT, DECEIVED, five, later, split
 from tests.support.scenes.changes import signed_statements

@@ -10,8 +10,8 @@ from keyquorum.data.key_requests import make_request
 from keyquorum.jobs import submit
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import PackedJob, pack
-from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.methods import _pack
+from keyquorum.services.folder import read_service
+from keyquorum.services.methods import _pack
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, DataSetParts
 from keyquorum_core.errors import Reason

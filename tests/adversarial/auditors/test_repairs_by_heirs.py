@@ -9,7 +9,7 @@ from sqlalchemy import delete
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
 from keyquorum_coordinator.data import catalogue

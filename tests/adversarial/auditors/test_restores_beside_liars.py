@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_core.changes.statement import Question

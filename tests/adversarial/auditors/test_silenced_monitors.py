@@ -8,8 +8,8 @@ from hashlib import sha256
 
 import pytest
 
-from keyquorum.admin.audit.watch import Monitor, Watching
-from keyquorum.admin.audit.watch_state import WatchState
+from keyquorum.addons.audit.watch import Monitor, Watching
+from keyquorum.addons.audit.watch_state import WatchState
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum_core.ledger.merkle import leaf_hash

@@ -11,7 +11,7 @@ from keyquorum.cli import run
 from keyquorum.cluster.ledger.export import export
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum.cluster.ledger.source import DirectorySource
-from keyquorum_coordinator.ledger.decided_rosters import QUESTION, CommittedRosters
+from keyquorum_coordinator.ledger.committed_rosters import QUESTION, CommittedRosters
 from keyquorum_coordinator.ledger.http import LedgerReader
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER

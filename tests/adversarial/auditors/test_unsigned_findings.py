@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum.admin.inbox.completion import _asked_admins
+from keyquorum.admin.proposals.completion import _asked_admins
 from tests.support.bed.cluster import connect, running_cluster, scene
 
 __all__ = ["running_cluster", "scene"]

@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from rich.console import Console
 
-from keyquorum.admin.audit.facts import AuditFacts
-from keyquorum.cli.ui.cluster import view
-from keyquorum.console import reports
+from keyquorum.addons.audit.facts import AuditFacts
+from keyquorum.addons.console import reports
+from keyquorum.admin.status.commands.view import view
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes import owners
 from keyquorum_core.changes.rules import ledger_entry_of

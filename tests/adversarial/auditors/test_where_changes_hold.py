@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.cluster.report import in_words
+from keyquorum.cluster.change_outcomes import in_words
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason

@@ -8,7 +8,7 @@ import pytest
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_custodian.keys.data_epochs import DataEpochFinder
 from keyquorum_custodian.trust.owners import add_owner
-from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.services.leasing import Leasing
 from tests.support.agents import describe
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.ceremonies import refused

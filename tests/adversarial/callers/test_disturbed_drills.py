@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.drills import engine
-from keyquorum_coordinator.drills.rehearsal import Order
+from keyquorum_coordinator.admin.drills import engine
+from keyquorum_coordinator.admin.drills.rehearsal import Order
 from keyquorum_core.drill_report import DrillOutcome
 from tests.support.keys.drills import scene
 from tests.support.scenes.coordinator import new_job

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from keyquorum.data.storage_methods import Store
-from keyquorum.jobs.services.methods import _pack, _read
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum.services.methods import _pack, _read
+from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_core.changes.owners import DataSetValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question

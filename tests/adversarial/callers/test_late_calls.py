@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum_coordinator.api import delegates
 from keyquorum_coordinator.api.acting import Acting
+from keyquorum_coordinator.sharing import delegates
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.changes.delegations import ACTIONS, RESULTS, Delegation
 from keyquorum_core.datasets.body import body_digest

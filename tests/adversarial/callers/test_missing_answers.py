@@ -5,8 +5,8 @@ import asyncio
 import grpc
 import pytest
 
+from keyquorum_coordinator.admin.keys.certificates import fetch_certificate
 from keyquorum_coordinator.custodians.advice import check_classification
-from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.server.calls.release_stream import Answering

@@ -9,7 +9,7 @@ from keyquorum_coordinator.jobs.dispatching.matching import WorkerMachine
 from keyquorum_coordinator.jobs.dispatching.workers import WorkerRegistry
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.server.calls.release_stream import Answering
-from keyquorum_gpu_worker.environment.provider import ALWAYS
+from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.client_world import job_folder
 from tests.support.jobs.releases import QUORUM

@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum_coordinator.api import reviews
 from keyquorum_coordinator.api.changes import ChangesService
+from keyquorum_coordinator.sharing import reviews_api
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.datasets.deletion import DATA_SET, Deletion
 from keyquorum_core.datasets.header import make_header
@@ -103,8 +103,8 @@ async def test_only_the_heir_replaces_a_key_for_requests(scene):
 async def test_a_decision_counts_only_for_its_own_result(scene, monkeypatch):
     alice, stub = scene.committee.owner.identity, ReviewsStub(channel(scene))
     lock = SimpleNamespace(reviewers=[SimpleNamespace(name="alice", identity=alice.public)])
-    monkeypatch.setattr(reviews, "lock_of", AsyncMock(return_value=lock))
-    monkeypatch.setattr(reviews.ReviewsService, "_require_reviewer", AsyncMock())
+    monkeypatch.setattr(reviews_api, "lock_of", AsyncMock(return_value=lock))
+    monkeypatch.setattr(reviews_api.ReviewsService, "_require_reviewer", AsyncMock())
     result = AsyncMock(return_value=SimpleNamespace(sha256=bytes(32)))
     monkeypatch.setattr(scene.running.server.job_requests.artifacts, "state", result)
 

@@ -7,11 +7,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.cluster.warned import collecting_warnings
-from keyquorum.console.key_orders import KeyOrders
-from keyquorum.data.listing import DataSetChanges
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.reviews.methods import ReviewMethods
+from keyquorum.addons.console.key_orders import KeyOrders
+from keyquorum.cluster.request_warnings import collecting_warnings
+from keyquorum.data.ledger_changes import DataSetChanges
+from keyquorum.sharing.grants.methods import GrantMethods
+from keyquorum.sharing.reviews.methods import ReviewMethods
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.datasets.review import Reviewer

@@ -9,8 +9,8 @@ import pytest
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
-from keyquorum_gpu_worker.coordinator import key_release
-from keyquorum_gpu_worker.job import _Work
+from keyquorum_gpu_worker.cluster import key_release
+from keyquorum_gpu_worker.jobs.job import _Work
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.bed.cluster import connect, running_cluster, scene

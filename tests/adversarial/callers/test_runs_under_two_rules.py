@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies.destroy import DestroyDriver
-from keyquorum_coordinator.data import kept_headers
+from keyquorum_coordinator.admin.ceremonies.destroy import DestroyDriver
+from keyquorum_coordinator.data import retained_headers
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
+from keyquorum_coordinator.services.tables import ServiceHeaderRow
 from keyquorum_coordinator.storage.database import CeremonyRow
-from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
@@ -55,7 +55,7 @@ async def job_before_a_rewrap(scene, tmp_path):
 
 async def kept(scene):
     database = scene.running.server.database
-    await kept_headers.forget_ended(database, UNFINISHED)
+    await retained_headers.forget_ended(database, UNFINISHED)
     return await database.read(lambda session: session.query(ServiceHeaderRow).count())
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.services.leasing import Leasing
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
 from tests.support.jobs.changed_rules import EGRESS, change_rule, impatient, model, rewrap
 from tests.support.keys.earlier_quorums import approved, give_policy, grow

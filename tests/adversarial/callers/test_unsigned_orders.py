@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_coordinator.storage.service_tables import ServiceRow
+from keyquorum_coordinator.services.tables import ServiceRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind

@@ -8,7 +8,7 @@ from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from tests.support.ceremonies import Destroy, Make, Rebuild, approve, refused
 from tests.support.keys.epochs import DAY, committee, epochs, five
 from tests.support.scenes import transitions

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies import driver, make
+from keyquorum_coordinator.admin.ceremonies import driver, make
 from keyquorum_coordinator.storage.database import CeremonyRow, Database, KeyRow, OutboxRow, StaleRow
 from keyquorum_core.ceremony.states import CeremonyKind
 from tests.support.bed.ceremonies import ceremony_engine

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.operators import revocations
-from keyquorum.admin.operators.drills import DrillClient
+from keyquorum.admin.drills.running import DrillClient
+from keyquorum.admin.revocations import lists as revocations
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.operators.bulletin import peek_bulletin

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
-from keyquorum_coordinator.drills import ceremonial, defences, engine, store
-from keyquorum_coordinator.drills.engine import DrillEngine
-from keyquorum_coordinator.drills.rehearsal import Order, Rehearsal
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.drills import ceremonial, defences, engine, store
+from keyquorum_coordinator.admin.drills.engine import DrillEngine
+from keyquorum_coordinator.admin.drills.rehearsal import Order, Rehearsal
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_core.drill_report import KINDS, DrillOutcome, DrillReport
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.decide.records import cannot_give

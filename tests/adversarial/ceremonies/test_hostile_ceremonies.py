@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
 from keyquorum_core.ceremony.parts import shared_indices
 from keyquorum_core.ceremony.rebuild import Gift
 from keyquorum_core.ceremony.states import MAKING, PHASES, REBUILDING, CeremonyKind, CeremonyState, CeremonyStep
@@ -89,11 +89,11 @@ class Scene:
 
 @pytest.fixture
 async def scenes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Callable[[Committee], Scene]]:
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver._RETRIES", ())
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_POLL", 0.0)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", ())
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.APPROVAL_POLL", 0.0)
     # Do not wait for a custodian that goes silent after its admin approved.
     monkeypatch.setattr(
-        "keyquorum_coordinator.ceremonies.driver.phase", lambda *which: replace(phase_of(*which), patience=0)
+        "keyquorum_coordinator.admin.ceremonies.driver.phase", lambda *which: replace(phase_of(*which), patience=0)
     )
     opened: list[Scene] = []
 
@@ -420,7 +420,7 @@ async def test_a_liar_that_approves_first_does_not_end_the_wait_for_an_honest_ad
 @pytest.mark.quick
 async def test_a_repair_ends_when_the_time_for_approvals_is_over(five, scenes, monkeypatch) -> None:
     scene = scenes(five)
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_PATIENCE", -3600)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.APPROVAL_PATIENCE", -3600)
     approvals = scene.committee.open(LOST).ceremonies.approvals
     monkeypatch.setattr(approvals, "automatic", lambda _: False)
     monkeypatch.setattr(approvals, "decide", lambda *_, **__: None)

@@ -125,7 +125,7 @@ def of_a_suite_that_no_one_has(twin, answer):
 @pytest.mark.parametrize("lie", [in_the_name_of_an_absent_one, of_a_suite_that_no_one_has])
 async def test_a_wrong_key_does_not_make_others_look_unavailable(five, tmp_path, monkeypatch, lie):
     monkeypatch.setattr(outer_kem, "_load_oqs", lambda: None)
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver._RETRIES", ())
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", ())
     make, database = Make.rotate(five, "key-1"), coordinator_database(five, tmp_path / "coordinator.db")
 
     class Link(links_with(Twin(five, make.plan, Phase(CeremonyKind.ROTATE, CeremonyStep.PROPOSE), lie))):

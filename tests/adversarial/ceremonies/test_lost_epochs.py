@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import delete, update
 
-from keyquorum_coordinator.ceremonies import lost_epochs
+from keyquorum_coordinator.admin.ceremonies import lost_epochs
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.certified import peek_certificate

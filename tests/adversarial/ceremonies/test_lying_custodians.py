@@ -7,13 +7,13 @@ import pytest
 from sqlalchemy import func, select
 
 from keyquorum.jobs.folders.regions import Regions
-from keyquorum_coordinator.ceremonies import driver, manager, rebuild
-from keyquorum_coordinator.ceremonies.maintenance import Tending
-from keyquorum_coordinator.ceremonies.make import MakeDriver
+from keyquorum_coordinator.admin.ceremonies import driver, manager, rebuild
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.make import MakeDriver
 from keyquorum_coordinator.custodians.connection import CustodianLink
+from keyquorum_coordinator.data.sealing_tables import EndorsementRow
 from keyquorum_coordinator.ledger import contents
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow
-from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import CeremonyKind

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from sqlalchemy import delete
 
-from keyquorum.admin.operators.ceremonies import CeremonyClient
-from keyquorum_coordinator.ceremonies import learning
+from keyquorum.admin.keys.ceremonies import CeremonyClient
+from keyquorum_coordinator.admin.ceremonies import learning
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy

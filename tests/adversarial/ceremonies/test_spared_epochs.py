@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason

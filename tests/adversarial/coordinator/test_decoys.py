@@ -11,8 +11,8 @@ import pytest
 
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.data.methods import DataMethods
-from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum.jobs.services.methods import ServiceMethods
+from keyquorum.services.ledger_changes import ServiceListing
+from keyquorum.services.methods import ServiceMethods
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.epochs import epoch_topic
 from keyquorum_core.changes.statement import TopicState

@@ -10,18 +10,18 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.audit.report import count, make_report
+from keyquorum.addons.audit.report import count, make_report
+from keyquorum.addons.console.followed_jobs import FollowedJob
+from keyquorum.addons.console.grants import GrantPages
+from keyquorum.addons.console.rendering import render
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.data_uses import find_slot_uses, find_uses
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum.cluster.ledger.trust import of_profile
-from keyquorum.console.followed_jobs import FollowedJob
-from keyquorum.console.grants import GrantPages
-from keyquorum.console.rendering import render
 from keyquorum.jobs.outcomes.logs import UNFINISHED
-from keyquorum.jobs.reviews.methods import ReviewMethods
+from keyquorum.sharing.reviews.methods import ReviewMethods
+from keyquorum_core.entries.successor_ledger import continue_from
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.release.protocol import ReleaseEntry

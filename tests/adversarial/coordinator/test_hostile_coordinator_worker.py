@@ -27,8 +27,8 @@ from keyquorum_core.release.protocol import (
     window_of,
 )
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.job import Surroundings
-from keyquorum_gpu_worker.job_end import JobEnd
+from keyquorum_gpu_worker.jobs.job import Surroundings
+from keyquorum_gpu_worker.jobs.outcome import JobEnd
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_worker_service import EPOCH, KEY, Custodian, FakeCluster, FakeJob

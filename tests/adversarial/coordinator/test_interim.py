@@ -12,19 +12,19 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from keyquorum.calls.values import read_value
+from keyquorum.jobs.executor.values import read_value
 from keyquorum.jobs.outcomes.logs import AGAIN, LogReader, read_log
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.artifact import binding
-from keyquorum_core.job.interim import checkpoint_binding, open_piece, seal_piece
+from keyquorum_core.job.live_artifacts import checkpoint_binding, open_piece, seal_piece
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.attempt.interim import Interim
-from keyquorum_gpu_worker.attempt.snapshot import CheckpointSnapshots, FilesChangedError
-from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
+from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
+from keyquorum_gpu_worker.jobs.attempt.snapshot import CheckpointSnapshots, FilesChangedError
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 
 JOB, OTHER, SIGNER = "a" * 26, "b" * 26, "5a" * 32
 JOB_KEY = DerivedKey(root=bytes(32), context=bytes(32), key_check=bytes(16))

@@ -14,7 +14,7 @@ from itertools import count
 import pytest
 
 import keyquorum
-from keyquorum.cluster.report import CommandReport
+from keyquorum.cluster.change_outcomes import CommandReport
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError

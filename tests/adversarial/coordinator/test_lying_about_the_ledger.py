@@ -19,7 +19,7 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.notes import SignedNote
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.job import Surroundings
+from keyquorum_gpu_worker.jobs.job import Surroundings
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import World, the_world

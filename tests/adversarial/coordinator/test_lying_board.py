@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 import keyquorum
-from keyquorum.admin.operators.rosters import change_roster
+from keyquorum.admin.rosters.editing import change_roster
 from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum.cluster.profile import load_profile
@@ -33,7 +33,7 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_custodian.node import open_node
 from keyquorum_gpu_worker import config as worker_config
-from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
+from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
@@ -340,8 +340,8 @@ def test_a_plan_reports_on_the_version_that_it_compared_although_the_board_chang
         replaced = {before["members"].digest: Confirmation(ChangeOutcome.UNKNOWN, {"ch-1": "replaced"})}
         return {each: replaced.get(each, Confirmation(ChangeOutcome.IN_FORCE, {})) for each in digests}
 
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", newest)
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.newest_changes", newest)
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.outcomes", outcomes)
     said = json.loads(founded.client("away", "cluster", "plan", declared, "--json"))
     assert (said["documents"], said["unchanged"]["outcome"]) == ([], "not known yet")
 
@@ -353,7 +353,7 @@ def test_a_complete_document_gets_its_outcome_although_the_board_changes(founded
     (item,) = (each for each in inbox.items(True) if each.kind == "members")
     founded.agree(owners={})
     monkeypatch.setattr(
-        "keyquorum.admin.inbox.decisions.outcomes", lambda _, of, *__, **___: dict.fromkeys(of, unknown)
+        "keyquorum.admin.proposals.inbox.outcomes", lambda _, of, *__, **___: dict.fromkeys(of, unknown)
     )
     assert inbox.outcomes([item.digest]) == {item.digest: unknown}
 
@@ -367,8 +367,8 @@ def test_a_plan_reports_on_a_document_whose_signatures_the_coordinator_removes(f
         replaced = {stripped.digest: Confirmation(ChangeOutcome.UNKNOWN, {"ch-1": "replaced"})}
         return {each: replaced.get(each, Confirmation(ChangeOutcome.IN_FORCE, {})) for each in digests}
 
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {**accepted, "issuers": stripped})
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.newest_changes", lambda *_: {**accepted, "issuers": stripped})
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.outcomes", outcomes)
     said = json.loads(founded.client("per", "cluster", "plan", founded.root / "cluster.yaml", "--json"))
     assert (said["documents"], said["unchanged"]["outcome"]) == ([], "not known yet")
 

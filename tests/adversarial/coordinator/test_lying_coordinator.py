@@ -21,8 +21,8 @@ from unittest.mock import AsyncMock
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from keyquorum.admin.operators.orders import peek_order
-from keyquorum.cli.operators.ceremony import rotate
+from keyquorum.admin.keys.commands.ceremony import rotate
+from keyquorum.admin.keys.orders import peek_order
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -333,7 +333,7 @@ async def test_a_ceremony_says_once_that_it_waits_for_the_coordinator(world, tmp
 
 
 async def test_a_rotation_ends_if_the_coordinator_stays_away(world, tmp_path, monkeypatch):
-    monkeypatch.setattr("keyquorum.admin.operators.following._AWAY_SECONDS", 0)
+    monkeypatch.setattr("keyquorum.admin.event_streams._AWAY_SECONDS", 0)
     async with deceived(DiesInACeremony(world), tmp_path) as client:
         client._session.connection("operator")._patience = 0.5
         with pytest.raises(UnavailableError, match="is not known yet") as caught:
@@ -355,7 +355,7 @@ async def test_a_changed_policy_is_signed_only_for_the_epoch_that_it_is_from(wor
         first = await client.key("demo")
         strict = replace(first.policy, lease_seconds=5, reattest_seconds=5)
         second = replace(first, epoch=2, policy=strict, certificate_sha256="2" * 64)
-        monkeypatch.setattr("keyquorum.admin.operators.ceremonies.get_key", AsyncMock(return_value=second))
+        monkeypatch.setattr("keyquorum.admin.keys.ceremonies.get_key", AsyncMock(return_value=second))
         monkeypatch.setenv("KEYQUORUM_PASSPHRASE", PASSPHRASE)
         out = file if to_file else None
         with suppress(RefusedError):  # this coordinator sends no outcome

@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from keyquorum.admin.operators.certificates import fetch_offers
+from keyquorum.admin.rosters.certificates import fetch_offers
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.enrolment import open_card
 from keyquorum_custodian.renewal import take_over

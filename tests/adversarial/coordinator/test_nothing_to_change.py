@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from keyquorum.admin.inbox import Inbox
-from keyquorum.admin.operators import revocations
-from keyquorum.cli.operators import cluster_plan, inbox
-from keyquorum.jobs.services import methods as services
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.admin.proposals import Inbox
+from keyquorum.admin.proposals.commands import inbox, plan
+from keyquorum.admin.revocations import lists as revocations
+from keyquorum.services import methods as services
+from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.owners import (
     DataSetValue,
@@ -155,7 +155,7 @@ def test_a_plan_says_if_only_a_stale_quorum_shows_what_does_not_differ(coordinat
         statements = ask(coordinator.committee, [Topic("revocations")], digests, coordinator.names)
         return {each: statements.confirmation_as_newest(each) for each in digests}
 
-    found = cluster_plan._unchanged(Mock(outcomes=outcomes), Mock(in_ledger=stale, base=stale.get), planned)
+    found = plan._unchanged(Mock(outcomes=outcomes), Mock(in_ledger=stale, base=stale.get), planned)
     assert (found.outcome, list(found.missing)) == ("decided", [ahead])
     assert 0 < found.as_of <= coordinator.committee.clock()
     said = (
@@ -185,7 +185,7 @@ def test_an_inherited_data_set_is_part_of_what_a_removal_reports(coordinator, mo
     value = DataSetValue(owner="alice", identity=earlier.public, name="cohort", digest=SECOND)
     enter(committee, owners_change(committee, earlier, value))
     coordinator.name(FIRST)
-    monkeypatch.setattr("keyquorum.data.listing.previous_owners", AsyncMock(return_value=[earlier.public]))
+    monkeypatch.setattr("keyquorum.data.ledger_changes.previous_owners", AsyncMock(return_value=[earlier.public]))
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is not known to be in the ledger"):
         asyncio.run(listing.remove(coordinator.header(FIRST), by_name=True))
@@ -219,7 +219,7 @@ def test_a_members_removal_proves_that_another_identity_lacks_the_name(coordinat
     # A member signs nothing under another identity. The ledger has no team here, so the owner signs its own part.
     listing._sign, listing._owner = coordinator.listing()._sign, Mock(owner_identity=coordinator.who["identity"])
     listing._owner.name = "alice"
-    monkeypatch.setattr("keyquorum.data.listing.previous_owners", AsyncMock(return_value=[earlier.public]))
+    monkeypatch.setattr("keyquorum.data.ledger_changes.previous_owners", AsyncMock(return_value=[earlier.public]))
     (other, *stale), hidden = coordinator.names, DataSetValue(**coordinator.who, name="hidden", digest=SECOND)
     if third == "is ahead":
         enter(committee, owners_change(committee, committee.owner.identity, hidden), names=[other])
@@ -291,11 +291,11 @@ def test_a_plan_proves_that_a_kind_has_no_document(coordinator, monkeypatch, cap
     if hidden:
         revoke_and_lift(coordinator)
     coordinator.names = committee.ids
-    monkeypatch.setattr("keyquorum.admin.inbox.custodians._ask", lambda _, read: asyncio.run(read(coordinator)))
+    monkeypatch.setattr("keyquorum.admin.proposals.custodians._ask", lambda _, read: asyncio.run(read(coordinator)))
     founding = {document.slot: document for document in map(Document.peek, committee.founding)}
     inbox = Mock(_complete={document.digest: document.kind for document in founding.values()})
     inbox.outcomes = partial(Inbox.outcomes, inbox)
-    assert cluster_plan._unchanged(inbox, Mock(in_ledger=founding, base=founding.get), []).outcome == outcome
+    assert plan._unchanged(inbox, Mock(in_ledger=founding, base=founding.get), []).outcome == outcome
     assert ("NOT CONFIRMED" in capsys.readouterr().err) is hidden
 
 

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from keyquorum.cluster.changes import ClusterChanges
-from keyquorum.jobs.grants.methods import GrantMethods
+from keyquorum.sharing.grants.methods import GrantMethods
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene

@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.changes import ClusterChanges
-from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum.jobs.services.methods import ServiceMethods
-from keyquorum.jobs.services.record import ServiceRecord
+from keyquorum.services.ledger_changes import ServiceListing
+from keyquorum.services.methods import ServiceMethods
+from keyquorum.services.record import ServiceRecord
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import TopicState

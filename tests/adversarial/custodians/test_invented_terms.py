@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.inbox.completion import Completion
+from keyquorum.admin.proposals.completion import Completion
 from keyquorum.cluster import held_epochs
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_custodian.server.calls import description
@@ -43,7 +43,7 @@ async def with_a_new_rule(scene, monkeypatch, **claims):
     inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
     inbox.profile.exists.return_value = False
     inbox.view().register.history.return_value = [roster]
-    monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: status)
+    monkeypatch.setattr("keyquorum.admin.proposals.completion.as_operator", lambda *_: status)
     monkeypatch.setattr(Completion, "_advance", lambda _, step, *__: str(step))
     return status, Completion(inbox, []).keys()
 

@@ -19,8 +19,8 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.job import Surroundings, run_one
-from keyquorum_gpu_worker.job_end import LAPSED, JobEnd
+from keyquorum_gpu_worker.jobs.job import Surroundings, run_one
+from keyquorum_gpu_worker.jobs.outcome import LAPSED, JobEnd
 from keyquorum_gpu_worker.lease import boottime
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb

@@ -3,8 +3,8 @@
 import pytest
 
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.entries.successor_ledger import continue_from
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_custodian.server import launch
 from keyquorum_custodian.transitions import rosters

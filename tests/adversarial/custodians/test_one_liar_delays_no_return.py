@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum_coordinator.keys.certificates import fetch_certificate
+from keyquorum_coordinator.admin.keys.certificates import fetch_certificate
 from keyquorum_coordinator.ledger.restoring import rejoin
-from keyquorum_core.backup.testimony import KnownEpoch, sign_testimony
-from keyquorum_core.backup.testimony_checks import open_testimony
+from keyquorum_core.backup.recovery_statement_checks import open_testimony
+from keyquorum_core.backup.recovery_statements import KnownEpoch, sign_testimony
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.crypto.signing import Identity, sign_many

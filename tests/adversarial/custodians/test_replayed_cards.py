@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.operators.certificates import fetch_offers
-from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
+from keyquorum.admin.rosters.certificates import fetch_offers
+from keyquorum_coordinator.custodians.accepted_certificates import AcceptedCertificates
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.operators.enrolment import EnrolmentCard, make_card

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.backup.testimony import (
+from keyquorum_core.backup.recovery_statements import (
     NONCE_LIFETIME,
     TESTIMONY_TYPE,
     TESTIMONY_TYPE_2,
@@ -20,7 +20,7 @@ from keyquorum_core.backup.testimony import (
     KnownEpoch,
     sign_testimony,
 )
-from keyquorum_core.backup.testimony import RecoveryStatement as Said
+from keyquorum_core.backup.recovery_statements import RecoveryStatement as Said
 from keyquorum_core.crypto.signing import Identity, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.revocations import REVOCATIONS

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.decided import CommitDeclaration
+from keyquorum_core.changes.commit_declarations import CommitDeclaration
 from keyquorum_core.changes.rules import next_history
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies import driver
+from keyquorum_coordinator.admin.ceremonies import driver
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import Reason, StateError, UnavailableError

@@ -4,7 +4,7 @@ from ipaddress import ip_network
 
 import pytest
 
-from keyquorum_gpu_worker.environment.egress import is_permitted
+from keyquorum_gpu_worker.jobs.environment.egress import is_permitted
 
 EVERYTHING = (ip_network("0.0.0.0/0"), ip_network("::/0"))
 SERVICES = {

@@ -15,7 +15,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.ceremonies import refused
 from tests.support.jobs.older_results import Robbed, mixed
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from keyquorum.jobs.services.folder import _warn_of_any_guest
+from keyquorum.services.folder import _warn_of_any_guest
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.job.service import Service
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_custodian.outlook.workers import _is_named
+from keyquorum_custodian.dry_runs.workers import _is_named
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support import vendor
 from tests.support.scenes import changes, outlook

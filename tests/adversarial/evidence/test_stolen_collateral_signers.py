@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.collateral.folder import CollateralFolder
+from keyquorum.addons.collateral.folder import CollateralFolder
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import peek_bulletin

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum_coordinator.ledger.approval_requests import approval_requests
+from keyquorum_coordinator.sharing.approval_requests import approval_requests
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of

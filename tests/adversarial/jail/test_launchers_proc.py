@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
-from keyquorum_gpu_worker.jail.specification import choose_user
+from keyquorum_gpu_worker.sandbox.runner import run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base
+from keyquorum_gpu_worker.sandbox.specification import choose_user
 from tests.support.jobs.bench import bench, folder, with_namespaces
 from tests.support.software import docker_archive, image_config, link, shell_layer, tar, write
 

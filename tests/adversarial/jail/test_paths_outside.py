@@ -10,10 +10,10 @@ import pytest
 
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, measure
-from keyquorum_gpu_worker.jail.served_files import stand_ins
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
+from keyquorum_gpu_worker.sandbox.runner import run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base, measure
+from keyquorum_gpu_worker.sandbox.served_files import stand_ins
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user, specify
 from tests.support.jobs.bench import SERVICE, with_namespaces
 
 BASE = choose_base(None)

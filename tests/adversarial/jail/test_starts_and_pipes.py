@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from keyquorum import Reason
-from keyquorum_gpu_worker.jail.scratch import measure
+from keyquorum_gpu_worker.sandbox.scratch import measure
 from tests.support.ceremonies import refused
 from tests.support.jobs.bench import SERVICE, with_namespaces
 from tests.support.rights.clean_room import room, running

@@ -12,7 +12,7 @@ from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import sign_roster
-from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
+from keyquorum_gpu_worker.cluster.epochs import confirm, rules_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
 from tests.support.bed.cluster import (

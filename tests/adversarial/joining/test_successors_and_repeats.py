@@ -10,8 +10,8 @@ from keyquorum.cluster.profile import load_profile
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
+from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from tests.support.boards import former_operators as today
 from tests.support.boards.former_operators import apply, installed, joined_before_per_leaves, left, pool
 from tests.support.boards.lying_board import called, key_of, made

@@ -14,9 +14,9 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.entries.successor_ledger import SuccessorLedgerEntry, continue_from
+from keyquorum_core.entries.types import Run
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.continuation import SuccessorLedgerEntry, continue_from
-from keyquorum_core.leaves.types import Run
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import NOTHING

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.operators import revocations
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.revocations import successor
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.revocations import lists as revocations
+from keyquorum.admin.revocations.lists import successor
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin

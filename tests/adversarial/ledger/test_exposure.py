@@ -11,7 +11,7 @@ import pytest
 from sqlalchemy import create_engine, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum.admin.audit.exposure import Suspect, WorkerReleases, exposure
+from keyquorum.addons.audit.exposure import Suspect, WorkerReleases, exposure
 from keyquorum_coordinator.jobs.releasing import evidence as store
 from keyquorum_coordinator.storage.evidence_tables import EvidencePieceRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
@@ -135,5 +135,5 @@ def test_the_coordinator_stores_shared_parts_once_and_keeps_them_while_they_are_
     ("hardware", "verdict"), [("sev-snp:" + "ab" * 64, None), ("sev-snp-vlek:cloud", None), ("tdx:" + "ab" * 16, False)]
 )
 def test_a_shared_host_can_be_any_amd_machine(monkeypatch, hardware, verdict):
-    monkeypatch.setattr("keyquorum.admin.audit.exposure.identities_in", lambda document: frozenset({SHARED_HOST}))
+    monkeypatch.setattr("keyquorum.addons.audit.exposure.identities_in", lambda document: frozenset({SHARED_HOST}))
     assert Suspect.named(hardware, []).made(b"", hashlib.sha256(b"").hexdigest()) is verdict

@@ -12,10 +12,10 @@ from unittest.mock import Mock
 import pytest
 
 import keyquorum.cli
-from keyquorum.admin.inbox.completion import Completion
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.revocations import HeldRevocations, successor
-from keyquorum.cli.operators import cluster_plan
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.proposals.commands import plan
+from keyquorum.admin.proposals.completion import Completion
+from keyquorum.admin.revocations.lists import HeldRevocations, successor
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, open_bundle, sign_bundle
@@ -126,7 +126,7 @@ def test_a_plan_does_not_match_while_the_ledger_lacks_a_complete_change(scene, m
     stated_by(scene, monkeypatch)
     (first,) = scene.plan(**declared)
     assert first.digest == item.digest
-    monkeypatch.setattr("keyquorum.admin.operators.lineage._ENTERS_WITHIN", 0)
+    monkeypatch.setattr("keyquorum.admin.documents.lineage._ENTERS_WITHIN", 0)
     (again,) = scene.plan(**declared)
     assert (again.version, again.replaces) == (first.version + 1, first.replaces)
 
@@ -140,7 +140,7 @@ def test_a_matching_file_voids_a_withheld_change(scene, monkeypatch, seen):
     body = {**last.body, "owner bob": scene.request("bob").digest}
     made = replace(last.content, version=2, body=body, replaces=last.digest)
     withheld = sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")])
-    monkeypatch.setattr("keyquorum.admin.operators.lineage._ENTERS_WITHIN", 0)
+    monkeypatch.setattr("keyquorum.admin.documents.lineage._ENTERS_WITHIN", 0)
     if seen:
         scene.inbox("olga").add(withheld)
     items = agree(scene, again=not seen, **declared)
@@ -189,16 +189,14 @@ def test_again_voids_the_withheld_successor_of_a_change_that_is_on_its_way(scene
 def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
     declared = {"operators": scene.words(*OPERATORS), "classifications": ["research", "medical"]}
     scene.apply(owners=scene.words("alice", "bob"), **declared)
-    cluster_plan._note_signed(
-        scene.inbox("olga").view(), scene.plan(owners=scene.words("alice", "mallory"), **declared)
-    )
+    plan._note_signed(scene.inbox("olga").view(), scene.plan(owners=scene.words("alice", "mallory"), **declared))
     assert "You have signed members, version 2, and it can still come into force" in capsys.readouterr().err
 
 
 def test_a_plan_names_a_roster_that_the_file_no_longer_has(scene, capsys):
     declared = {"owners": scene.words("alice", "mallory"), "classifications": ["research", "medical"]}
     scene.apply(operators=scene.words("olga", "per"), **declared)
-    cluster_plan._note_signed(scene.inbox("olga").view(), scene.plan(operators=scene.words(*OPERATORS), **declared))
+    plan._note_signed(scene.inbox("olga").view(), scene.plan(operators=scene.words(*OPERATORS), **declared))
     assert "You have signed roster" in capsys.readouterr().err
 
 
@@ -208,7 +206,7 @@ def test_a_plan_names_a_signed_proposal_whose_predecessor_is_withheld(scene, mon
     scene.inbox("olga").add(sign_bulletin(second.content, [key_of(scene, "olga")]))
     stated_by(scene, monkeypatch)
     assert agree(scene, classifications=["research", "medical"]) == []
-    cluster_plan._note_signed(scene.inbox("olga").view(), [])
+    plan._note_signed(scene.inbox("olga").view(), [])
     said = capsys.readouterr().err
     scene.enter(first, sign_bulletin(second.content, [key_of(scene, "olga"), key_of(scene, "per")]))
     with scene.custodian("ch-1") as node:
@@ -220,15 +218,15 @@ def test_a_plan_names_a_withheld_document_that_the_file_does_not_describe(scene,
     """``--again`` renews only what the file has, so taking the section out again excludes nothing."""
     declared = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory")}
     stated_by(scene, monkeypatch)
-    cluster_plan._note_signed(scene.inbox("olga").view(), [])
+    plan._note_signed(scene.inbox("olga").view(), [])
     assert "can still come into force" not in capsys.readouterr().err
     last = scene.board.register.accepted[MEMBERS].content
     withheld = replace(last, kind="issuers", body={}, replaces="")
     scene.inbox("olga").add(sign_bulletin(withheld, [key_of(scene, "per"), key_of(scene, "quinn")]))
-    monkeypatch.setattr("keyquorum.admin.operators.lineage._ENTERS_WITHIN", 0)
+    monkeypatch.setattr("keyquorum.admin.documents.lineage._ENTERS_WITHIN", 0)
     planned = scene.plan(again=True, classifications=["research", "medical"], **declared)
     assert "issuers" not in [each.kind for each in planned]
-    cluster_plan._note_signed(scene.inbox("olga").view(), planned)
+    plan._note_signed(scene.inbox("olga").view(), planned)
     assert "issuers, version 1, and it can still come into force" in capsys.readouterr().err
 
 
@@ -281,7 +279,7 @@ def test_a_machine_is_not_called_revoked_while_one_of_its_ids_is_only_proposed(s
     list_in_force(scene, monkeypatch, ("hardware", ids[0]))
 
     def revoke(*known):
-        monkeypatch.setattr("keyquorum.cli.operators.revoke._subjects", lambda *_: known)
+        monkeypatch.setattr("keyquorum.admin.revocations.commands.revoke._subjects", lambda *_: known)
         return scene.client("olga", "revoke", "hardware", "gpu-1", "--reason", "stolen")
 
     assert "NOT IN FORCE YET. Call" in revoke(*ids[:2])
@@ -537,7 +535,7 @@ def test_no_operator_signs_a_second_name_for_an_identity(scene, others):
 def test_a_list_that_has_an_identity_under_two_names_still_serves_and_changes(scene, monkeypatch):
     owners = scene.words("alice", "mallory") | {"bob": with_keys_of_alice(scene).words}
     with monkeypatch.context() as release_2:
-        release_2.setattr("keyquorum.admin.inbox.items.OperatorView.require_one_name_each", Mock())
+        release_2.setattr("keyquorum.admin.proposals.items.OperatorView.require_one_name_each", Mock())
         for each in scene.apply(operators=scene.words(*OPERATORS), owners=owners):
             scene.inbox("per").sign(each.digest)
     del owners["mallory"]

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from keyquorum.cli import run
-from keyquorum_core.leaves.types import NOTHING
+from keyquorum_core.entries.types import NOTHING
 from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.scenes.auditing import Desk, desk
 from tests.support.scenes.ledger_world import TestLog, World, log_signer, serve

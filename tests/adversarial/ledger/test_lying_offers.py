@@ -11,8 +11,8 @@ import pytest
 
 from keyquorum_coordinator.api import changes as api
 from keyquorum_coordinator.ledger import contents as stored
-from keyquorum_coordinator.ledger import team_ends
-from keyquorum_coordinator.ledger.restoring.void_rosters import repeat_rejected_rosters
+from keyquorum_coordinator.ledger.restoring.rejected_rosters import repeat_rejected_rosters
+from keyquorum_coordinator.sharing import delegation_expiries
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.rules import ledger_entry_of, name_of
 from keyquorum_core.changes.statement import Question, TopicState
@@ -180,8 +180,8 @@ def test_only_what_a_quorum_names_is_fetched(scene, monkeypatch):
 
 
 async def test_invented_teams_cause_only_so_many_questions_an_hour(scene, monkeypatch):
-    monkeypatch.setattr(team_ends, "_UNPROVEN_AT_MOST", 4)
-    monkeypatch.setattr(team_ends, "_WAIT_SECONDS", None)
+    monkeypatch.setattr(delegation_expiries, "_UNPROVEN_AT_MOST", 4)
+    monkeypatch.setattr(delegation_expiries, "_WAIT_SECONDS", None)
     signer, invented = Identity.generate(), {f"team-{number}" for number in range(8)}
 
     def list_of(team):
@@ -193,7 +193,7 @@ async def test_invented_teams_cause_only_so_many_questions_an_hour(scene, monkey
         await scene.contents.keep_offered(list_of(team), "liar")
     await scene.contents.keep(list_of("hospital"))
     teams, clock = Mock(of=AsyncMock(return_value=None)), Mock()
-    ends = team_ends.DelegationExpiries(teams, scene.database, clock)
+    ends = delegation_expiries.DelegationExpiries(teams, scene.database, clock)
     for hour in (1, 2):
         clock.return_value = scene.clock() + hour * 3601
         for _status in range(3):

@@ -4,9 +4,9 @@ import time
 
 import pytest
 
-from keyquorum.admin.operators.bulletins import cosign
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.revocations import successor
+from keyquorum.admin.documents.bulletins import cosign
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.revocations.lists import successor
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation, Revocations

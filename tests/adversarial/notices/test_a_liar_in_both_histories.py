@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.admin.transfers import OwnerTransfer
-from keyquorum.console.app import _view
-from keyquorum.console.approvals import ApprovalPages
-from keyquorum.data.meaning import require_meant, warn_of_other_values
-from keyquorum.jobs.approvals.methods import ApprovalMethods
-from keyquorum.jobs.approvals.requests import open_request
+from keyquorum.addons.console.app import _view
+from keyquorum.addons.console.approvals import ApprovalPages
+from keyquorum.data.name_resolution import require_meant, warn_of_other_values
+from keyquorum.sharing.approvals.methods import ApprovalMethods
+from keyquorum.sharing.approvals.requests import open_request
+from keyquorum.sharing.transfers import OwnerTransfer
 from keyquorum_core.changes.approvals import ApprovalRequest, decision
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.changes import ClusterChanges
+from keyquorum.sharing.transfers import TransferMethods
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import UnavailableError
 from keyquorum_custodian.server.calls.statements import state
@@ -80,8 +80,8 @@ def test_an_old_grant_does_not_show_a_service_as_ended(tmp_path):
 
 
 def test_a_retirement_in_a_fork_is_not_verified(tmp_path):
+    from keyquorum.admin.status.custodian_statements import StatusStatements
     from keyquorum.admin.status.keys import KeysStatus
-    from keyquorum.admin.status.stated import StatusStatements
     from keyquorum_core.changes.agreement import LedgerStatements
     from keyquorum_protos.v1.coordinator_pb2 import ClusterStatusResponse
 
@@ -104,9 +104,9 @@ def test_a_retirement_in_a_fork_is_not_verified(tmp_path):
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("delay", [0, 3.2])
 def test_the_console_shows_the_warning_of_a_slow_rotation(tmp_path, monkeypatch, delay):
-    from keyquorum.admin.operators import outcomes
-    from keyquorum.console.app import _view
-    from keyquorum.console.key_orders import KeyOrders
+    from keyquorum.addons.console.app import _view
+    from keyquorum.addons.console.key_orders import KeyOrders
+    from keyquorum.admin.keys import outcomes
 
     with closing(World(tmp_path)) as world:
         c, liar = witnessed(world)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum.admin.inbox.joining import catch_up
+from keyquorum.admin.proposals.joining import catch_up
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import MAX_PER_SIGNER, JoiningStore

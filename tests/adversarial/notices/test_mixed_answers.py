@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from keyquorum.console.caller import ConsoleUser
-from keyquorum.console.followed_jobs import FollowedJob
+from keyquorum.addons.console.caller import ConsoleUser
+from keyquorum.addons.console.followed_jobs import FollowedJob
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.review import ReviewDecision
 from keyquorum_core.errors import KeyquorumError

@@ -10,7 +10,7 @@ import pytest
 
 import keyquorum.cli
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle

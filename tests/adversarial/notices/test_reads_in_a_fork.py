@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.data.listing import revocation_report
-from keyquorum.data.meaning import require_meant
-from keyquorum.data.small.epochs import SecretEpochs
-from keyquorum.jobs.teams.methods import TeamMethods
+from keyquorum.data.ledger_changes import revocation_report
+from keyquorum.data.name_resolution import require_meant
+from keyquorum.secrets.epochs import SecretEpochs
+from keyquorum.sharing.teams.methods import TeamMethods
 from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError
@@ -57,7 +57,7 @@ def test_an_oldest_epoch_comes_with_a_warning(own, monkeypatch, caplog):
         SimpleNamespace(epoch=2, created_at=0, state="active"),
         SimpleNamespace(epoch=1, created_at=0, state="retired"),
     ]
-    monkeypatch.setattr("keyquorum.data.small.epochs.all_epochs", AsyncMock(return_value=records))
+    monkeypatch.setattr("keyquorum.secrets.epochs.all_epochs", AsyncMock(return_value=records))
     fork(committee, liar)
     epochs = SecretEpochs(
         liar.session(own.hospital),

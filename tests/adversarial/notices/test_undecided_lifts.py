@@ -8,7 +8,7 @@ import pytest
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
 from tests.support.logs.documents import cluster
 from tests.support.logs.revocations import Coordinator
 from tests.support.restores.revocations import answer, in_force, world

@@ -14,9 +14,9 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.artifact import EncryptingWriter
 from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import Subject, peek_manifest
-from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.plaintext import unpack
+from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.jobs.plaintext import unpack
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from tests.support.bed.cluster import ABOUT, call_newest, connect, fails, running_cluster
 from tests.support.ceremonies import refused
 from tests.support.rights.owners_changes import Scene

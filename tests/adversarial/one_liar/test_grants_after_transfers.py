@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.jobs.grants.named_data import find_data
+from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.datasets.grant import Grant
@@ -17,7 +17,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_custodian.decide.permits import Data
-from keyquorum_gpu_worker.attempt.data import JobData
+from keyquorum_gpu_worker.data.data_sets import JobData
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
 from tests.support.ceremonies import refused

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended
 from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.errors import Reason

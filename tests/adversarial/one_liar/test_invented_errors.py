@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 import keyquorum
-from keyquorum.admin.operators import ceremonies
-from keyquorum.admin.operators.subjects import resolve
+from keyquorum.admin.keys import ceremonies
+from keyquorum.admin.revocations.subjects import resolve
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from tests.support.bed.cluster import connect, fails, running_cluster, scene

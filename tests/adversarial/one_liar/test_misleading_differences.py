@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.cli.operators.bulletin import show_bulletin
-from keyquorum.cli.operators.transfer import accept
-from keyquorum.console.rendering import render
+from keyquorum.addons.console.rendering import render
+from keyquorum.admin.documents.commands.bulletin import show_bulletin
+from keyquorum.sharing.commands.transfer import accept
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document

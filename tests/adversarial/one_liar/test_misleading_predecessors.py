@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.inbox.planning import _serves_as
-from keyquorum.cli.operators import cluster_plan
+from keyquorum.admin.proposals.commands import plan
+from keyquorum.admin.proposals.planning import _serves_as
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -50,8 +50,8 @@ def test_a_plan_warns_unless_it_replaces_a_revoked_policy(scene, monkeypatch):
     inbox = scene.inbox("quinn")
     monkeypatch.setattr(type(inbox), "outcomes", lambda *_, **__: {})
     for planned, warnings in (([], 1), ([last], 0)):
-        monkeypatch.setattr(cluster_plan.output, "note", (notes := []).append)
-        cluster_plan._unchanged(inbox, inbox.view(), planned)
+        monkeypatch.setattr(plan.output, "note", (notes := []).append)
+        plan._unchanged(inbox, inbox.view(), planned)
         assert sum(f"revocations names {last.title}" in each for each in notes) == warnings
 
 

@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import pytest
 
-from keyquorum.cluster.heirs import steps_of
+from keyquorum.cluster.inheritance import steps_of
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer, describe
-from keyquorum.jobs.grants.named_data import find_data
+from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.changes.transfers import transferred

@@ -10,10 +10,10 @@ from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed
-from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.jobs.outcomes.held import _shares
-from keyquorum.jobs.reviews.methods import ReviewMethods
+from keyquorum.sharing.reviews.methods import ReviewMethods
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity

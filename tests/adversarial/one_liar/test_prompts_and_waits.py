@@ -7,9 +7,9 @@ from unittest.mock import Mock
 import pytest
 
 import keyquorum_custodian.cli
-from keyquorum.admin.inbox import completion
-from keyquorum.admin.transfers import TransferMethods
+from keyquorum.admin.proposals import completion
 from keyquorum.cluster.profile import follow_profile
+from keyquorum.sharing.transfers import TransferMethods
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.transfers import OwnerTransfer
@@ -64,9 +64,9 @@ def test_apply_without_yes_notices_a_key_that_an_outage_has_hidden(scene, monkey
 
 
 def rekey_with_json(scene, monkeypatch):
-    monkeypatch.setattr("keyquorum.cli.operators.renew._look_ahead", lambda *_: [])
-    monkeypatch.setattr("keyquorum.cli.operators.renew._go_on", lambda *_, **__: None)
-    monkeypatch.setattr("keyquorum.cli.operators.renew.sys", TERMINAL)
+    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._look_ahead", lambda *_: [])
+    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._go_on", lambda *_, **__: None)
+    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey.sys", TERMINAL)
     (card := scene.root / "card.json").write_bytes(scene.request("new").parts["card"])
     return scene.client("olga", "rekey", card, "--json")
 

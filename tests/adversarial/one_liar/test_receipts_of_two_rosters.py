@@ -11,7 +11,7 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.ledger.tlog_proof import TlogProof
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.jobs.older_results import Robbed, mixed
 

@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum_coordinator.ceremonies import driver
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies import driver
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError

@@ -9,9 +9,9 @@ import pytest
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer, describe
-from keyquorum.data.small.epochs import SecretEpochs
-from keyquorum.jobs.grants.named_data import find_data
-from keyquorum_coordinator.jobs.releasing.grants import Grants
+from keyquorum.secrets.epochs import SecretEpochs
+from keyquorum.sharing.grants.named_data import find_data
+from keyquorum_coordinator.sharing.grants import Grants
 from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.owners import DataSetValue, Notice
 from keyquorum_core.crypto.delegate import Delegate
@@ -19,7 +19,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice, slots_file
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_gpu_worker.attempt.data import JobData
+from keyquorum_gpu_worker.data.data_sets import JobData
 from keyquorum_local.layout import SERVICES
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from tests.support import policies

@@ -5,12 +5,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.data import meaning, storage_methods
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.data import name_resolution, storage_methods
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.store import Store
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.ceremonies import refused
 from tests.support.keys.held_requests import delay
 from tests.support.logs.reads_in_a_fork import witnessed
@@ -32,7 +32,7 @@ def test_a_list_warns_of_a_name_that_another_team_has_given(local, caplog, is_fa
     else:
         asyncio.run(listing_of(local, local.heir).name(header))
     _, liar = witnessed(local)
-    asyncio.run(meaning.warn_of_other_values(liar.session(local.heir), [header.description]))
+    asyncio.run(name_resolution.warn_of_other_values(liar.session(local.heir), [header.description]))
     assert ("what these names mean: scans" in caplog.text) == is_false
 
 
@@ -66,5 +66,5 @@ def test_a_second_removal_gives_no_name_back_to_a_delayed_command(local, monkeyp
     async def remove():
         await (await DataSetChanges.of(session_of(local, heir, old))).remove(old, by_name=True)
 
-    delay(monkeypatch, meaning, "rivals", remove)
+    delay(monkeypatch, name_resolution, "rivals", remove)
     refused(Reason.NOT_FOUND, by_name, local, heir, old)

@@ -8,11 +8,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster.heirs import is_own
+from keyquorum.cluster.inheritance import is_own
 from keyquorum.data import storage_methods
-from keyquorum.data.listing import DataSetChanges
-from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.store import Store, StoredDataSet
+from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum_core.changes.owners import CipherValue, DataSetValue
 from keyquorum_core.changes.transfers import displaced, transferred
 from keyquorum_core.crypto.signing import Identity

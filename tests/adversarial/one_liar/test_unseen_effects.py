@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.operators.bulletins import Trusted, renew
-from keyquorum.jobs.approvals.requests import open_request
+from keyquorum.admin.documents.bulletins import Trusted, renew
+from keyquorum.sharing.approvals.requests import open_request
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.crypto.signing import Identity
@@ -108,10 +108,10 @@ def test_apply_waits_for_what_it_has_compared_during_an_outage(scene, monkeypatc
         }
 
     answers = iter([None])
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
-    monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[]))
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.newest_changes", lambda *_: next(answers, in_ledger))
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.outcomes", outcomes)
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox._ASK_AGAIN_SECONDS", 0)
+    monkeypatch.setattr("keyquorum.admin.proposals.completion.as_operator", lambda *_: Mock(custodians=[]))
     said = scene.client("olga", "cluster", "apply", scene.root / "cluster.yaml", "--yes", "--wait")
     assert ("All documents are signed" in said) != is_replaced, said
     assert ("ROLLBACK" in said) == is_replaced, said

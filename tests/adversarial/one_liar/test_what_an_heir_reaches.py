@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.progress import silent
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store

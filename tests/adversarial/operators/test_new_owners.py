@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.inbox import custodians
+from keyquorum.admin.proposals import custodians
 from keyquorum_core.changes.agreement import HELD_BACK, ChangeOutcome, Confirmation
 from keyquorum_core.joining.documents import MEMBERS
 from keyquorum_custodian.config import load_config

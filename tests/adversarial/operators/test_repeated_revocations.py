@@ -22,12 +22,12 @@ def test_an_entry_that_the_ledger_lacks_is_not_called_revoked(scene, monkeypatch
         scene.deliver("ch-1")
         post(scene, replace(second, version=3), "olga", "per")
         newest, held = stated(scene, monkeypatch)["revocations"], (real, ("olga", "quinn"))
-        monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: None)  # a dropped call
+        monkeypatch.setattr("keyquorum.admin.proposals.inbox.newest_changes", lambda *_: None)  # a dropped call
     else:  # the list with alice was withheld until per had left
         roster = scene.plan(operators=scene.words("olga", "quinn"), **SAME)[0]
         scene.inbox("quinn").sign(scene.inbox("olga").propose(roster).digest)
         newest, held = stated(scene, monkeypatch)["revocations"], (second, ("olga", "per"))
-    monkeypatch.setattr("keyquorum.cli.operators.unentered_lists.sys", Mock())
+    monkeypatch.setattr("keyquorum.admin.revocations.commands.unentered_lists.sys", Mock())
     monkeypatch.setattr("typer.confirm", Mock(side_effect=[True]))
     said = run(scene, monkeypatch, "quinn", newest, *held, "owner", ALICE)
     assert "revoked already" not in said

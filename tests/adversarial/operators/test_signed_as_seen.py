@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum.admin.inbox import Inbox
+from keyquorum.admin.proposals import Inbox
 from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.boards.processes import cluster, opened, until
 from tests.support.cluster import KEY, Running, eventually, sign_again

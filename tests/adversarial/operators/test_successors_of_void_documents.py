@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.operators import revocations
+from keyquorum.admin.revocations import lists as revocations
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS
@@ -36,7 +36,7 @@ def revoke(scene, monkeypatch, held, answers=(), signers=("olga", "per")):
     client = Mock(revocations=lambda: asyncio.run(revocations.fetch(connection, profile)))
     monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
     if answers:
-        monkeypatch.setattr("keyquorum.cli.operators.unentered_lists.sys", Mock())  # a terminal
+        monkeypatch.setattr("keyquorum.admin.revocations.commands.unentered_lists.sys", Mock())  # a terminal
         monkeypatch.setattr("typer.confirm", Mock(side_effect=answers))
     return scene.client("quinn", "revoke", "job", JOB, "--reason", "routine", "--unknown")
 

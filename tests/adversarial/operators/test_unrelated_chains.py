@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster.heirs import require_owners_header
-from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.cluster.inheritance import require_owners_header
+from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -171,7 +171,7 @@ def epochs_of(scene, keys, monkeypatch):
         SimpleNamespace(epoch=2, created_at=0, state="active"),
         SimpleNamespace(epoch=1, created_at=0, state="retired"),
     ]
-    monkeypatch.setattr("keyquorum.data.small.epochs.all_epochs", AsyncMock(return_value=records))
+    monkeypatch.setattr("keyquorum.secrets.epochs.all_epochs", AsyncMock(return_value=records))
     session = session_of(scene, keys, scene.header)
     session.certified, session.profile.cluster = AsyncMock(), "demo"
     return SecretEpochs(session, SimpleNamespace(owner="dora", key_id="key-3", name="secrets"), keys.identity.public)

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin import renewal
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.revocations import HeldRevocations
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.revocations.lists import HeldRevocations
+from keyquorum.admin.rosters import rekeying
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS
@@ -71,7 +71,7 @@ def test_revoke_signs_a_void_lists_entries_only_after_a_yes(scene, monkeypatch, 
     void = hide(scene, first)
     assert ALICE in scene.client("quinn", "sign", void.digest)
     if answers:
-        monkeypatch.setattr("keyquorum.cli.operators.unentered_lists.sys", Mock())  # a terminal
+        monkeypatch.setattr("keyquorum.admin.revocations.commands.unentered_lists.sys", Mock())  # a terminal
         monkeypatch.setattr("typer.confirm", Mock(side_effect=answers))
     said = revoke(scene, monkeypatch, real, real if holder == "board" else void)
     assert f"+ revoke owner {ALICE}" in said
@@ -140,5 +140,5 @@ def test_rekey_refuses_the_old_tls_key_in_any_form(scene, monkeypatch, form):
     entry.configure_mock(
         **{each: getattr(new, each) for each in ("id", "jurisdiction", "identity", "hpke", "witness_key")}
     )
-    monkeypatch.setattr(renewal, "open_card", Mock(return_value=Mock(custodian=entry)))
-    assert refused(Reason.ROSTER, renewal.open_change, b"", roster).actual == "the same TLS certificate"
+    monkeypatch.setattr(rekeying, "open_card", Mock(return_value=Mock(custodian=entry)))
+    assert refused(Reason.ROSTER, rekeying.open_change, b"", roster).actual == "the same TLS certificate"

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.inbox import custodians
+from keyquorum.admin.proposals import custodians
 from keyquorum_core.joining.documents import MEMBERS, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_runtime.joining.differences import NOT_SHOWABLE, differences, removals
@@ -31,7 +31,7 @@ def test_a_proposal_above_the_budget_is_listed_and_can_only_be_refused(scene):
     code = f"""
 import resource
 from pathlib import Path
-from keyquorum.admin.inbox import Inbox
+from keyquorum.admin.proposals import Inbox
 from keyquorum_core.errors import RefusedError
 inbox = Inbox(Path({str(scene.root / "quinn/profile.toml")!r}), {PASSPHRASE!r})
 resource.setrlimit(resource.RLIMIT_DATA, (900 << 20,) * 2)

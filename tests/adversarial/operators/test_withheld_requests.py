@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 import keyquorum_custodian.cli
-from keyquorum.cluster.report import in_words, newest_outcome
+from keyquorum.cluster.change_outcomes import in_words, newest_outcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.hpke import RecipientKey

@@ -14,13 +14,13 @@ import pytest
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data import encryption, notices
-from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile, find_recipient
 from keyquorum.data.file import DataFile
 from keyquorum.data.file_ids import scan
 from keyquorum.data.formats import keyed, sealed
 from keyquorum.data.keys import encrypt_by_content
 from keyquorum.data.sealed.sealing import Sealer
 from keyquorum.data.storage_methods import StorageMethods
+from keyquorum.secrets.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile, find_recipient
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.header import make_header
@@ -29,7 +29,7 @@ from keyquorum_core.job.artifact import encrypt_stream
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
 from keyquorum_core.job.data_notice import REGISTER, recipient_file, slots_file
 from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.rights.sessions import session_of
 from tests.support.samples.data_files import data_key
 from tests.support.scenes.changes import enter, owners_change
@@ -298,7 +298,7 @@ async def test_a_sealed_file_ends_its_id_only_with_its_owners_header_and_its_own
 
 async def test_a_header_with_another_key_than_its_bodys_is_not_rewrapped(owner, monkeypatch):
     path, header = owner.seal()
-    before, opening = path.read_bytes(), "keyquorum.data.sealed.opening"
+    before, opening = path.read_bytes(), "keyquorum.data.sealed.key_release"
     owner.session.key = AsyncMock(return_value=SimpleNamespace(epoch=2, state="retired"))
     monkeypatch.setattr(f"{opening}.warn_if_recoverable", AsyncMock())
     monkeypatch.setattr("keyquorum.cluster.backup_cover.warn_if_leaving_backups", AsyncMock())

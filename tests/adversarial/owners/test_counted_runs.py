@@ -9,8 +9,8 @@ import pytest
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.entries.types import Run
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.types import Run
 from keyquorum_custodian.ledger.reader import EntryReader
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused

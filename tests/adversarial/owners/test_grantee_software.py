@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.environment import provider
-from keyquorum_gpu_worker.jail.served_sockets import Loopback
+from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.jobs.environment import provider
+from keyquorum_gpu_worker.sandbox.served_sockets import Loopback
 from tests.support.jobs.bench import bench, folder
 from tests.support.machines.platforms import run_on
 from tests.support.software import wheel, write
@@ -117,7 +117,7 @@ def test_a_job_cannot_store_data_in_the_attributes_of_other_files(tmp_path):
     """Landlock controls neither extended attributes nor these requests, and a disk outlasts a restart."""
     code = """
         import fcntl, os, sys
-        from keyquorum_gpu_worker.jail import kernel, seccomp
+        from keyquorum_gpu_worker.sandbox import kernel, seccomp
         file = os.open(sys.argv[1], os.O_RDONLY)
         kernel.prctl(38, 1)  # PR_SET_NO_NEW_PRIVS
         seccomp.install(gpu=False, metadata=True, attributes=False, sockets=False)

@@ -19,9 +19,9 @@ import pytest
 from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.environment.checks import check_sandbox
-from keyquorum_gpu_worker.jail.processes import children_of
-from keyquorum_gpu_worker.job_end import JobEnd
+from keyquorum_gpu_worker.jobs.environment.checks import check_sandbox
+from keyquorum_gpu_worker.jobs.outcome import JobEnd
+from keyquorum_gpu_worker.sandbox.processes import children_of
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fakes.fake_worker_service import FakeCluster, FakeJob
 

@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum.data.key_requests import make_request
 from keyquorum.jobs.folders.settings import read_settings
-from keyquorum.jobs.grants.named_data import with_digests
+from keyquorum.sharing.grants.named_data import with_digests
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.datasets.code import code_digest
@@ -18,8 +18,8 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import assemble, endorse
 from keyquorum_core.errors import Reason
-from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import Subject
+from keyquorum_core.job.shared_fields import CHANNEL
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.answers import Answers
@@ -27,7 +27,7 @@ from keyquorum_core.release.protocol import LeaseTerms, ReleaseEntry
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.keys import seeds
 from keyquorum_custodian.keystore.restore_state import RestoreRecord
-from keyquorum_gpu_worker.attempt.data import JobData
+from keyquorum_gpu_worker.data.data_sets import JobData
 from tests.support import policies
 from tests.support.bed.clock import START
 from tests.support.bed.operator_changes import commit_policy

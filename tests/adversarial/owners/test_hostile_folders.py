@@ -13,7 +13,7 @@ import pytest
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.folders.attachments import packages
 from keyquorum.jobs.folders.foreign import require_files
-from keyquorum.jobs.grants.methods import GrantMethods
+from keyquorum.sharing.grants.methods import GrantMethods
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.evidence import external
 

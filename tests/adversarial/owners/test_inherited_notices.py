@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.data.age.recipient import FILE_TYPE, RecipientFile
-from keyquorum.data.age.stanza import Stanza
+from keyquorum.secrets.age.recipient import FILE_TYPE, RecipientFile
+from keyquorum.secrets.age.stanza import Stanza
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import Identity

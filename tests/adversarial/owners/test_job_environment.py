@@ -14,11 +14,11 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.environment.egress import Relay
-from keyquorum_gpu_worker.environment.provider import Environment, Provider
-from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user
+from keyquorum_gpu_worker.jobs.environment.egress import Relay
+from keyquorum_gpu_worker.jobs.environment.provider import Environment, Provider
+from keyquorum_gpu_worker.sandbox.runner import run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.jobs.bench import Bench, bench, folder, with_namespaces
 from tests.support.software import (

@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import namespaces
-from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.jail.specification import choose_user
+from keyquorum_gpu_worker.sandbox import namespaces
+from keyquorum_gpu_worker.sandbox.runner import run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
+from keyquorum_gpu_worker.sandbox.specification import choose_user
 from tests.support.cluster import eventually
 
 pytestmark = [

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_gpu_worker.jail import kernel, namespaces
-from keyquorum_gpu_worker.jail.processes import children_of
-from keyquorum_gpu_worker.network.private import Network, NetworkPeer
-from keyquorum_gpu_worker.network.settings import NetworkSettings
-from keyquorum_gpu_worker.network.userspace import start_helper
+from keyquorum_gpu_worker.jobs.network.private import Network, NetworkPeer
+from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
+from keyquorum_gpu_worker.jobs.network.userspace import start_helper
+from keyquorum_gpu_worker.sandbox import kernel, namespaces
+from keyquorum_gpu_worker.sandbox.processes import children_of
 from tests.support.machines import lan as machines
 from tests.support.machines import platforms
 from tests.support.machines.lan import Lan

@@ -28,7 +28,7 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_custodian.cli.owners import owner_add
-from keyquorum_custodian.outlook.judge import Judge
+from keyquorum_custodian.dry_runs.evaluation import Judge
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.review import DocumentReview

@@ -29,11 +29,11 @@ from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import Manifest, Resources, Subject
 from keyquorum_core.job.options import JobOptions
-from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
-from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.plaintext import FileWriter, Unpacking, unpack
+from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
+from keyquorum_gpu_worker.jobs.plaintext import FileWriter, Unpacking, unpack
+from keyquorum_gpu_worker.sandbox.runner import JobRun
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from tests.support.ceremonies import refused
 
 DATA = "d" * 64

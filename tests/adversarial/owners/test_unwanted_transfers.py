@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.cluster.heirs import require_own
-from keyquorum.data.meaning import require_meant
+from keyquorum.cluster.inheritance import require_own
+from keyquorum.data.name_resolution import require_meant
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
 from keyquorum_core.crypto.signing import Identity

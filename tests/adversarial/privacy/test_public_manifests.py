@@ -7,8 +7,8 @@ import pytest
 
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.folders.foreign import require_files
-from keyquorum.jobs.grants import code_grants
 from keyquorum.jobs.packed.packing import PackedJob, pack
+from keyquorum.sharing.grants import code_grants
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.status.ends import calendar_of
-from keyquorum.admin.status.stated import StatusStatements
+from keyquorum.admin.status.custodian_statements import StatusStatements
+from keyquorum.admin.status.expiries import calendar_of
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
 from keyquorum_custodian.server.calls.description import CustodianDescriber

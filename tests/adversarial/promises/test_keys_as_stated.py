@@ -13,18 +13,18 @@ from unittest.mock import AsyncMock, Mock, patch
 import pytest
 from sqlalchemy import delete, func, select
 
-from keyquorum.admin.operators.outcomes import NewEpoch
+from keyquorum.addons.console.views import ConsolePages
+from keyquorum.admin.keys.outcomes import NewEpoch
 from keyquorum.cli import run
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.keys import record
 from keyquorum.cluster.profile import load_profile
-from keyquorum.console.views import ConsolePages
 from keyquorum.jobs.packed.committee import fetch_committee, open_committee
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver, StepAnswers
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver, StepAnswers
 from keyquorum_coordinator.custodians.connection import CustodianLink
+from keyquorum_coordinator.data.sealing_tables import EndorsementRow
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
@@ -112,7 +112,7 @@ async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_
     scene.wire.rewrite("Keys/RunCeremony", edit)
     async with connect(scene) as client:
         for lie in ("none", "one is missing", "older", "late"):
-            monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", -1 if lie == "late" else 3600)
+            monkeypatch.setattr("keyquorum.admin.keys.outcomes._EARLY_SECONDS", -1 if lie == "late" else 3600)
             await client.key_rotate("key-1")
     assert asked == [3, 4, 5]
 
@@ -506,7 +506,7 @@ async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(s
         release = withheld[oldest - 1]
         if oldest == 2:
             with monkeypatch.context() as lying:
-                lying.setattr("keyquorum.data.small.epochs.notify", lambda *_, **how: withhold(None, b""))
+                lying.setattr("keyquorum.secrets.epochs.notify", lambda *_, **how: withhold(None, b""))
                 with pytest.raises(KeyquorumError, match="it failed"):
                     await cipher.set_oldest(1)
         await cipher.set_oldest(oldest)
@@ -525,7 +525,7 @@ async def test_an_old_card_is_not_taken_for_a_finished_rekey(scene, capsys):
     card.write_bytes(make_card(entry, committee.nodes[name].keystore.identity()))
     async with connect(scene):
         line = ["rekey", str(card), "--no-wait", "--profile", str(committee.folder / "profile.toml")]
-    with patch("keyquorum.admin.renewal.unready", return_value={}):  # the scene signs its roster twice
+    with patch("keyquorum.admin.rosters.rekeying.unready", return_value={}):  # the scene signs its roster twice
         status = await asyncio.to_thread(run, line)
     shown = capsys.readouterr()
     assert (status, "useless" in shown.out, "has no new keys" in shown.err) == (1, False, True), shown

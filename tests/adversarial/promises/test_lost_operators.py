@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
+from keyquorum_core.commit_quorums import is_commit_quorum
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import merge
-from keyquorum_core.deciding import is_commit_quorum
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner

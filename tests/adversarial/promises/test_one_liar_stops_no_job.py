@@ -101,7 +101,7 @@ async def named_in_a_job(cluster, tmp_path, *, chooses_right):
 async def test_the_job_runs_and_a_custodian_that_tells_two_stories_is_named(
     tmp_path, monkeypatch, chooses_right, lie_to_worker, named
 ):
-    monkeypatch.setattr("keyquorum_gpu_worker.coordinator.key_release._SUSPECT_SECONDS", 60.0)
+    monkeypatch.setattr("keyquorum_gpu_worker.cluster.key_release._SUSPECT_SECONDS", 60.0)
     cluster = OneLiar()
     cluster.lie_to_worker = lie_to_worker
     assert await named_in_a_job(cluster, tmp_path, chooses_right=chooses_right) == named

@@ -6,9 +6,9 @@ import dataclasses
 
 import pytest
 
-from keyquorum_core.ceremony.harmless import GUARDED, HARMLESS
 from keyquorum_core.ceremony.key_policy import STRICTER, KeyPolicy
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
+from keyquorum_core.ceremony.single_operator_changes import GUARDED, HARMLESS
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys

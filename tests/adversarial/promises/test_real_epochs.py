@@ -12,8 +12,8 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
-from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.coordinator.epochs import rules_of
+from keyquorum_gpu_worker.cluster.epochs import rules_of
+from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message

@@ -9,8 +9,8 @@ import dataclasses
 
 import pytest
 
-from keyquorum_core.backup.testimony import RecoveryStatement as Said
-from keyquorum_core.backup.testimony import sign_testimony
+from keyquorum_core.backup.recovery_statements import RecoveryStatement as Said
+from keyquorum_core.backup.recovery_statements import sign_testimony
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason

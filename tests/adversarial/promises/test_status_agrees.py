@@ -18,13 +18,13 @@ from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_custodian.outlook.ends import ends
-from keyquorum_custodian.outlook.stored import read_stored
-from keyquorum_custodian.outlook.verdicts import VerdictCache
+from keyquorum_custodian.dry_runs.expiries import ends
+from keyquorum_custodian.dry_runs.stored_subjects import read_stored
+from keyquorum_custodian.dry_runs.verdicts import VerdictCache
 from keyquorum_protos.v1 import outlook_pb2 as pb
-from keyquorum_runtime.outlook.findings import readiness_findings
-from keyquorum_runtime.outlook.prospects import CustodianVerdict, ReleaseDryRun
-from keyquorum_runtime.outlook.subjects import split_handles
+from keyquorum_runtime.readiness.findings import readiness_findings
+from keyquorum_runtime.readiness.subjects import split_handles
+from keyquorum_runtime.readiness.verdicts import CustodianVerdict, ReleaseDryRun
 from tests.support.fakes.fake_issuer import Issuer
 from tests.support.keys.status import world
 from tests.support.scenes.outlook import CLASSIFICATIONS, DAY, KEY

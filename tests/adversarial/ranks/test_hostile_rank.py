@@ -10,7 +10,7 @@ from keyquorum.jobs.outcomes.logs import RanksLogReader
 from keyquorum_coordinator.jobs.dispatching import gathering
 from keyquorum_coordinator.jobs.dispatching.quarantine import entries, put_by_hand
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.interim import seal_piece
+from keyquorum_core.job.live_artifacts import seal_piece
 from keyquorum_core.job.ranks import Card
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee

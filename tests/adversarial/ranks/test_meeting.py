@@ -13,13 +13,13 @@ from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
 from keyquorum_core.datasets.review import HeldEnd
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.interim import seal_piece
+from keyquorum_core.job.live_artifacts import seal_piece
 from keyquorum_core.job.ranks import Attempt, Card, RankNote
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.attempt.ranks import interim, meeting
-from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
-from keyquorum_gpu_worker.attempt.snapshot import FilesChangedError
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.jobs.attempt.ranks import live_artifacts, meeting
+from keyquorum_gpu_worker.jobs.attempt.ranks.execution import RankExecution
+from keyquorum_gpu_worker.jobs.attempt.snapshot import FilesChangedError
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
 from keyquorum_gpu_worker.lease import QuorumLease
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.jobs.meeting import (
@@ -221,8 +221,8 @@ def store(monkeypatch):
     async def download_through(link, job, kind, size, sha256, consume, **_):
         return await asyncio.to_thread(consume, io.BytesIO(stored[kind]))
 
-    monkeypatch.setattr("keyquorum_gpu_worker.attempt.checkpoints.upload", upload)
-    monkeypatch.setattr(interim, "download_through", download_through)
+    monkeypatch.setattr("keyquorum_gpu_worker.jobs.attempt.checkpoints.upload", upload)
+    monkeypatch.setattr(live_artifacts, "download_through", download_through)
     return stored
 
 
@@ -231,7 +231,9 @@ def checkpoints_of(ranks, root):
     for number, each in enumerate(ranks):
         folder = SimpleNamespace(path=root / str(number), checkpoint=root / str(number) / "checkpoint")
         folder.checkpoint.mkdir(parents=True)
-        made.append(interim._RankCheckpoints(each.around, DOCUMENTS, JOB_KEY, folder, lambda text: None, each.meeting))
+        made.append(
+            live_artifacts._RankCheckpoints(each.around, DOCUMENTS, JOB_KEY, folder, lambda text: None, each.meeting)
+        )
     return made
 
 
@@ -293,10 +295,10 @@ async def test_no_checkpoint_counts_if_a_folder_changes_after_it_was_listed(tmp_
 def test_a_job_cannot_write_in_the_name_of_another_rank_and_pieces_give_the_whole():
     log = b"one\n[rank 0] two\n\nthree"
     for room in range(70):
-        lines = interim.Lines(1, room)
+        lines = live_artifacts.Lines(1, room)
         pieces, whole = (
             b"".join(lines.marked(log[at : at + 3]) for at in range(0, 30, 3)),
-            interim.Lines(1, room).whole(log),
+            live_artifacts.Lines(1, room).whole(log),
         )
         assert whole.startswith(pieces)
         assert all(line.startswith(b"[rank 1] ") for line in whole.splitlines())

@@ -22,10 +22,10 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.protocol import ReleaseEntry
-from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
-from keyquorum_gpu_worker.attempt.ranks.parts import end_of
-from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.jobs.attempt.ranks.execution import RankExecution
+from keyquorum_gpu_worker.jobs.attempt.ranks.parts import end_of
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
+from keyquorum_gpu_worker.sandbox.runner import JobRun
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee
 from tests.support.scenes.gate import gates

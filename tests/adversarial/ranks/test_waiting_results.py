@@ -8,12 +8,12 @@ import pytest
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker import job
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.jobs import job
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import QuorumLease
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.jobs import meeting as meetings
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.operators import rosters
+from keyquorum.admin.rosters import editing as rosters
 from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.cancellations import Cancellation
 from keyquorum_core.changes.handover import sign_handover

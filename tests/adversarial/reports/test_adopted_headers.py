@@ -6,14 +6,14 @@ import pytest
 from sqlalchemy import update
 
 from keyquorum.cluster.progress import silent
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
-from keyquorum.jobs.grants.named_data import find_data
-from keyquorum_coordinator.api.data_store import DataStoreService
+from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_coordinator.data import catalogue
+from keyquorum_coordinator.data.store_api import DataStoreService
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
@@ -143,7 +143,7 @@ async def test_a_push_of_a_colleagues_file_warns_of_another_header(owners, tmp_p
 
 async def test_a_push_does_not_sign_a_givers_header_of_own_data(owners, tmp_path, monkeypatch):
     monkeypatch.setattr(DataStoreService, "_may_still_store", AsyncMock(return_value=True))  # a hostile coordinator
-    monkeypatch.setattr("keyquorum_coordinator.jobs.revocations.RevocationsInForce.check_signer", AsyncMock())
+    monkeypatch.setattr("keyquorum_coordinator.admin.revocations.RevocationsInForce.check_signer", AsyncMock())
     scene, old = owners.scene, owners.new("alice")
     async with connect(scene) as alice:
         await alice.team_add("bob", until="1d", identity=old.identity.public.fingerprint)

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.cli.owners.seal import offline
-from keyquorum.prepare import api as prepare
+from keyquorum.addons.prepare import api as prepare
+from keyquorum.data.commands.seal import offline
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.errors import KeyquorumError

@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.console.holdings import HoldingPages
+from keyquorum.addons.console.holdings import HoldingPages
 from keyquorum.data import key_requests
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.job.basics import DATA_PURPOSE
+from keyquorum_core.job.shared_fields import DATA_PURPOSE
 from keyquorum_core.release.ciphertext import epoch_of
-from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
 from tests.support.bed.cluster import ABOUT, connect, printed, running_cluster, scene
 from tests.support.bed.lies import (

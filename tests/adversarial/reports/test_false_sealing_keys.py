@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 import keyquorum.aio
-from keyquorum_coordinator.keys import sealing_keys
+from keyquorum_coordinator.admin.keys import sealing_keys
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.bed.cluster import ABOUT, connect

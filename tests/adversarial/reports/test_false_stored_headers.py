@@ -9,11 +9,11 @@ import pytest
 import keyquorum
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.store import Store
-from keyquorum.jobs.grants.named_data import find_data
-from keyquorum_coordinator.api.data_store import DataStoreService
+from keyquorum.sharing.grants.named_data import find_data
+from keyquorum_coordinator.data.store_api import DataStoreService
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.crypto.signing import Identity

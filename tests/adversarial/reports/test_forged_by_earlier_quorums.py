@@ -30,8 +30,8 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest
 from keyquorum_core.release.protocol import _TERMS, ReleaseEntry, share_info, sign_answer
-from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
+from keyquorum_gpu_worker.cluster.epochs import confirm, rules_of
+from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.cluster import ABOUT, connect, next_roster, running_cluster, scene
 from tests.support.bed.lies import (

@@ -6,9 +6,9 @@ import pytest
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.sealed.opening import open_header
+from keyquorum.data.sealed.key_release import open_header
 from keyquorum.data.store import Store
-from keyquorum.jobs.grants.named_data import find_data
+from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.errors import KeyquorumError, Reason

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.console.key_orders import KeyOrders
+from keyquorum.addons.console.key_orders import KeyOrders
 from keyquorum_core.errors import KeyquorumError
 from tests.support.bed.cluster import connect, running_cluster, scene
 from tests.support.bed.lies import (
@@ -56,7 +56,7 @@ async def test_console_after_a_held_outcome(scene, monkeypatch, page):
         await getattr(orders, page)(Mock(method="POST", query_params=form))
         await asyncio.wait_for(held.wait(), 20)
         await approved(scene, other.key_destroy(key, epoch))
-        monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", 0)
+        monkeypatch.setattr("keyquorum.admin.keys.outcomes._EARLY_SECONDS", 0)
         release.set()
         await (work := orders._orders[page, key]).wait(10)
         assert work.result.state == "destroyed"

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.data.meaning import require_meant
+from keyquorum.data.name_resolution import require_meant
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.datasets.grant import Grant

@@ -23,8 +23,8 @@ from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import encode_contributions
 from keyquorum_core.release.protocol import _TERMS, ReleaseEntry, share_info, sign_answer
 from keyquorum_custodian.keys.seeds import _contributions as contributions
-from keyquorum_gpu_worker.coordinator.documents import open_documents
-from keyquorum_gpu_worker.jail.scratch import choose_base
+from keyquorum_gpu_worker.cluster.documents import open_documents
+from keyquorum_gpu_worker.sandbox.scratch import choose_base
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2

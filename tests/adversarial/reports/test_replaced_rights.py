@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 from prometheus_client import CollectorRegistry
 
-from keyquorum.cli.owners.grant import list_grants
-from keyquorum.jobs.reviews import methods
+from keyquorum.sharing.commands.grant import list_grants
+from keyquorum.sharing.reviews import methods
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle
 from keyquorum_core.crypto.signing import Identity

@@ -35,7 +35,7 @@ async def test_a_rotation_whose_last_event_is_delayed_reports_the_present_state(
         await other.key_rotate("key-1")
         if then == "destroyed":
             await approved(scene, other.key_destroy("key-1", 2))
-        monkeypatch.setattr("keyquorum.admin.operators.outcomes._EARLY_SECONDS", 0)
+        monkeypatch.setattr("keyquorum.admin.keys.outcomes._EARLY_SECONDS", 0)
         assert (await other.key("key-1", 2)).state == then
         release.set()
         assert (await rotation).state == then

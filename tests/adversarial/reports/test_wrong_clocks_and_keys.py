@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.changes import ClusterChanges
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.changes.rules import name_of

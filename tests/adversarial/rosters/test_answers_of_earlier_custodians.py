@@ -8,15 +8,15 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.session import Session
 from keyquorum.data import storage_methods
-from keyquorum.data.age import asking as age
 from keyquorum.jobs import methods as jobs
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.reviews.methods import ReviewMethods
-from keyquorum.jobs.services import methods as services
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.secrets.age import key_requests as age
+from keyquorum.services import methods as services
+from keyquorum.services.ledger_changes import ServiceListing
+from keyquorum.sharing.grants.methods import GrantMethods
+from keyquorum.sharing.reviews.methods import ReviewMethods
+from keyquorum.sharing.transfers import TransferMethods
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene

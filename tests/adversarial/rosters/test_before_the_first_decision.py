@@ -7,7 +7,7 @@ import pytest
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import REVOCATIONS
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from tests.support.custodian import new_roster
 from tests.support.keys.epochs import committee
 from tests.support.logs.continuations import continue_real_log, show_false_log

@@ -5,14 +5,14 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster import asking
+from keyquorum.addons.prepare import api
+from keyquorum.addons.prepare.pipeline import PipelineKeySettings
+from keyquorum.cluster import key_release
 from keyquorum.cluster.progress import silent
-from keyquorum.data.sealed import opening
+from keyquorum.data.sealed import key_release as opening
 from keyquorum.jobs import submit
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.services.listing import ServiceListing
-from keyquorum.prepare import api
-from keyquorum.prepare.pipeline import PipelineKeySettings
+from keyquorum.services.ledger_changes import ServiceListing
+from keyquorum.sharing.grants.methods import GrantMethods
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene
 from tests.support.client_world import job_folder
@@ -98,6 +98,6 @@ async def test_a_renewed_roster_brings_back_no_ended_epoch(scene, monkeypatch):
 
     await rotate(scene)
     async with connect(scene) as client:
-        hold(monkeypatch, asking, "_ask", meanwhile)
+        hold(monkeypatch, key_release, "_ask", meanwhile)
         with await client.data_key("key-1", **ABOUT) as key:
             assert key.epoch == 3

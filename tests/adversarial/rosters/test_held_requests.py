@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
-from keyquorum.cluster import asking
+from keyquorum.cluster import key_release
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.services.leasing import Leasing
 from tests.support.bed.cluster import (
     ABOUT,
     connect,
@@ -68,10 +68,10 @@ async def test_a_job_takes_no_key_under_a_replaced_rule(scene, tmp_path, monkeyp
 
 
 async def test_a_job_goes_on_with_the_custodians_that_remain(scene, tmp_path, monkeypatch):
-    ask = asking._ask
+    ask = key_release._ask
 
     async def delayed(*given, **named):
-        monkeypatch.setattr(asking, "_ask", ask)
+        monkeypatch.setattr(key_release, "_ask", ask)
         await ask(*given, **named)
         await scene.down("no-1")
         scene.committee.directory("no-1").rename(tmp_path / "replaced")
@@ -79,7 +79,7 @@ async def test_a_job_goes_on_with_the_custodians_that_remain(scene, tmp_path, mo
         client.profile.advance([(scene.committee.folder / "roster.json").read_bytes()])
 
     async with connect(scene) as client:
-        monkeypatch.setattr(asking, "_ask", delayed)
+        monkeypatch.setattr(key_release, "_ask", delayed)
         made = await client.submit(job_folder(tmp_path / "job"), key="key-1")
         assert len(made.custodians) == 2
 

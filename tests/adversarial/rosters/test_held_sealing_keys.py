@@ -7,10 +7,10 @@ import asyncio
 
 import pytest
 
-from keyquorum.cluster import asking, changes
+from keyquorum.cluster import changes, key_release
 from keyquorum.data import key_requests
 from keyquorum.data.formats import keyed
-from keyquorum.data.sealed import opening
+from keyquorum.data.sealed import key_release as opening
 from keyquorum.jobs import methods
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -77,7 +77,7 @@ async def test_nothing_is_sealed_to_the_key_of_a_replaced_committee(scene, tmp_p
             call = client.age_recipient("key-1", **ABOUT)
         else:
             call = client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)
-        hold(monkeypatch, asking, "_ask", meanwhile)
+        hold(monkeypatch, key_release, "_ask", meanwhile)
         await fails(Reason.QUORUM_RULE if work == "encrypt" else Reason.ROSTER, call)
 
 

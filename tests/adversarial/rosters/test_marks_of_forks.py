@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster import team
-from keyquorum.cluster.heirs import is_own
+from keyquorum.cluster.inheritance import is_own
 from keyquorum_core.changes.delegations import delegated
 from keyquorum_core.changes.transfers import OwnerTransfer, retired
 from keyquorum_core.changes.waiting import Waited

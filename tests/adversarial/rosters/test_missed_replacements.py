@@ -6,7 +6,7 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin

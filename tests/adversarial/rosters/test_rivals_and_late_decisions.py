@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
-from keyquorum.admin.inbox.completion import Completion, KeyStep, _late
+from keyquorum.admin.proposals.completion import Completion, KeyStep, _late
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.profile import Profile
-from keyquorum.data.small.source import Seen, SlotKeySource
+from keyquorum.secrets.slot_keys import Seen, SlotKeySource
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.rules import name_of
@@ -75,7 +75,7 @@ async def test_an_added_custodian_takes_no_caller_to_its_lost_roster(added_by_bo
 
 
 async def test_a_cipher_forgets_what_it_has_learned_under_a_rival_roster(monkeypatch):
-    monkeypatch.setattr("keyquorum.data.small.source.SecretEpochs", lambda *_: AsyncMock())
+    monkeypatch.setattr("keyquorum.secrets.slot_keys.SecretEpochs", lambda *_: AsyncMock())
     session, seen = AsyncMock(connection=Mock()), Seen()
     source = SlotKeySource(session, Mock(), Mock(), 0, seen)
     source._present = Mock(certificate_sha256="same"), Mock()

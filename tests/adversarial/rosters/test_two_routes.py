@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.inbox.joining import catch_up
+from keyquorum.addons.audit.commands.exposure import _inventories
+from keyquorum.admin.proposals.joining import catch_up
 from keyquorum.cli import run
-from keyquorum.cli.auditors.audit_exposure import _inventories
 from keyquorum.cluster.profile import follow_profile, load_profile
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import operators_file, sign_roster
 from keyquorum_core.operators.roster_entries import Operator
+from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from tests.support.boards.former_operators import QUINN, following, joined_before_per_leaves, left
 from tests.support.boards.lying_board import called, key_of, made
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.operators import outcomes
+from keyquorum.admin.keys import outcomes
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.changes.waiting import Waited

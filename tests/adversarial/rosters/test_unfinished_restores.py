@@ -4,8 +4,8 @@ import dataclasses
 
 import pytest
 
-from keyquorum_core.backup import testimony
-from keyquorum_core.backup.testimony_checks import open_testimony
+from keyquorum_core.backup import recovery_statements
+from keyquorum_core.backup.recovery_statement_checks import open_testimony
 from keyquorum_core.errors import Reason
 from tests.support.ceremonies import refused
 from tests.support.scenes import restoring
@@ -28,7 +28,7 @@ def test_a_liar_cannot_write_to_the_admin(tmp_path, kind):
         honest, true = restoring.all_say(committee, ME, nonce, "is-1", LIAR)
         said = open_testimony(true, ME, nonce, committee.roster)
         said = dataclasses.replace(said, known=dataclasses.replace(said.known, documents={kind: (1, "0e" * 32)}))
-        lie = testimony.sign_testimony(said, committee.nodes[LIAR].keystore.identity())
+        lie = recovery_statements.sign_testimony(said, committee.nodes[LIAR].keystore.identity())
         refused(Reason.MALFORMED, node.restoration.vouch, nonce, [honest, lie])
         assert node.restoration.waits_for == "a recovery statement cannot be read"
 

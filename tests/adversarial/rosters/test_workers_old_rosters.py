@@ -19,14 +19,14 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import Card
 from keyquorum_core.operators.roster import RELEASE, sign_roster
-from keyquorum_gpu_worker import job as job_module
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.guest.folder import make_folder
 from keyquorum_gpu_worker.guest.volume import Volume
-from keyquorum_gpu_worker.pool.parent import JobPool
+from keyquorum_gpu_worker.jobs import job as job_module
+from keyquorum_gpu_worker.jobs.pool.parent import JobPool
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 from tests.support.client_world import the_world
 from tests.support.fakes.fake_worker_service import FakeCluster
 from tests.support.jobs import meeting as meetings
@@ -83,7 +83,7 @@ async def test_a_pools_job_starts_from_the_roster_that_the_pool_could_not_save(
     thief, member, tmp_path, monkeypatch, on_disk
 ):
     read_only = Mock(side_effect=UnavailableError(Reason.STORAGE, "the folder is read-only"))
-    monkeypatch.setattr("keyquorum_gpu_worker.coordinator.rosters.replace_file", read_only)
+    monkeypatch.setattr("keyquorum_gpu_worker.cluster.rosters.replace_file", read_only)
     first, job = thief.roster, thief.submit({"main.py": b""})
     second = with_new_keys(first)
     if on_disk == "ended":  # no attack: the cluster has renewed its roster
@@ -112,7 +112,7 @@ async def test_a_rank_that_was_kept_waiting_asks_for_no_lease_under_its_old_rost
     thief.meanwhile = meanwhile
     monkeypatch.setattr(meetings.meeting, "Network", meetings.Network)
     monkeypatch.setattr(member._provider, "require", lambda manifest: None)
-    monkeypatch.setattr("keyquorum_gpu_worker.job.head_start_for", lambda *_: None)
+    monkeypatch.setattr("keyquorum_gpu_worker.jobs.job.head_start_for", lambda *_: None)
     job = thief.submit({"main.py": b""}, options=JobOptions(nodes=2))
     claimed = await member.claim(job.id)
     hint(claimed).seat = "0"

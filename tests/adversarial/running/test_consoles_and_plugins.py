@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
+from keyquorum.addons.gateway.config import Options
+from keyquorum.addons.gateway.process import serving
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.gateway.config import Options
-from keyquorum.gateway.process import serving
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as kms
 from keyquorum_protos.v1.coordinator_pb2 import GetKeyRequest
@@ -73,7 +73,7 @@ async def test_a_console_with_a_read_only_profile_audits_under_the_followed_rost
     path = await read_only_profile(scene, monkeypatch)
     await next_roster(scene, rule={"at_least": 3})
     opening = Mock(side_effect=UnavailableError(Reason.UNAVAILABLE, "the log is not needed"))
-    monkeypatch.setattr("keyquorum.console.reports.open_source", opening)
+    monkeypatch.setattr("keyquorum.addons.console.reports.open_source", opening)
     async with console_of(path, PASSPHRASE) as console:
         while not opening.called:
             await page(console, "activity")

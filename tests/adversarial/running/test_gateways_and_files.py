@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 import httpx
 import pytest
 
+from keyquorum.addons.gateway.config import Options
+from keyquorum.addons.gateway.process import serving
 from keyquorum.cli import run
-from keyquorum.gateway.config import Options
-from keyquorum.gateway.process import serving
 from tests.support.bed.cluster import ABOUT, connect, running_cluster, scene
 from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE, new_roster

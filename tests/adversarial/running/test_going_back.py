@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.cluster.files.ended_epochs import EndedEpochs
+from keyquorum.cluster.files.closed_epochs import EndedEpochs
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.release.ciphertext import epoch_of

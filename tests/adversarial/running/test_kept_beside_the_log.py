@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, ceremony_topic
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason, StateError

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import CeremonyKind

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.data.meaning import require_meant
+from keyquorum.data.name_resolution import require_meant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from tests.support.bed.direct_client import DirectSession

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.meaning import warn_of_other_values
-from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.data.name_resolution import warn_of_other_values
+from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import OwnerTransfer

@@ -5,13 +5,13 @@ import time
 
 import pytest
 
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum_coordinator.config import load_config
-from keyquorum_coordinator.ledger.restoring import continuing
+from keyquorum_coordinator.ledger.restoring import successor_ledger
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import Reason
-from keyquorum_core.leaves.types import ChangeEntry
 from tests.support.bed.cluster import connect, fails, next_roster, running_cluster
 from tests.support.keys.held_requests import delay
 from tests.support.rights.services import owners
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 async def lose_the_push(scene, monkeypatch):
     """The coordinator continues the ledger without the last push, and ignores the custodians' copies of it."""
-    config, changes, copied = scene.running.config, type(scene.running.server.changes), continuing._changes
+    config, changes, copied = scene.running.config, type(scene.running.server.changes), successor_ledger._changes
     (_, lost), append = next(scene.committee.nodes["ch-1"].changes.valid(["data-set"], 0)), changes.append
     content = lost.content
 
@@ -39,11 +39,11 @@ async def lose_the_push(scene, monkeypatch):
         return [each for each in copied(*given) if ChangeEntry.parse(each[1]).kind != "data-set"]
 
     monkeypatch.setattr(changes, "append", append_others)
-    monkeypatch.setattr(continuing, "_changes", copy_others)
+    monkeypatch.setattr(successor_ledger, "_changes", copy_others)
     monkeypatch.setattr("keyquorum_coordinator.ledger.changes.enter_lost_changes", nothing)
     await scene.stop()
     jobs = Database(make_engine(config.database_url))
-    made = continuing.continue_log(config, jobs, now=int(time.time()), anyway=True)
+    made = successor_ledger.continue_log(config, jobs, now=int(time.time()), anyway=True)
     jobs.close()
     scene.running.config = load_config(config.directory)
     await next_roster(scene, log_key=made.keys)

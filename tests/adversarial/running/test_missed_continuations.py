@@ -3,7 +3,7 @@
 import pytest
 
 from keyquorum_core.changes.agreement import ChangeOutcome
-from keyquorum_core.leaves.continuation import continue_from
+from keyquorum_core.entries.successor_ledger import continue_from
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import peek_roster
 from tests.support.custodian import new_roster

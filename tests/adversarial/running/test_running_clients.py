@@ -8,7 +8,7 @@ import pytest
 
 from keyquorum.admin.status import cluster
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.data.small.epochs import REGISTER
+from keyquorum.secrets.epochs import REGISTER
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.states import CeremonyKind

@@ -13,7 +13,7 @@ from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL
 from keyquorum_core.changes.handover import sign_handover
 from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.leaves.types import JobSubmitted
+from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.ledger.tiles import MAX_ENTRY
 from tests.support.bed.cluster import ABOUT, connect, running_cluster, scene
 from tests.support.client_world import job_folder

@@ -12,13 +12,13 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
-from keyquorum_coordinator.ledger.restoring import continuing, lost_log
+from keyquorum_coordinator.ledger.restoring import lost_log, successor_ledger
 from keyquorum_coordinator.ledger.restoring.lost_log import CustodianReport, in_order
 from keyquorum_core.changes.owners import ServiceValue, ended
 from keyquorum_core.changes.rules import MAX_CONTENT, ledger_entry_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.leaves.types import ChangeEntry
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_custodian.keystore.database import Vault
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
@@ -227,10 +227,10 @@ def test_a_custodian_without_a_memory_neither_serves_a_refused_log_nor_prevents_
 
 
 async def test_a_coordinator_whose_log_is_refused_continues_from_the_custodians(scene, monkeypatch):
-    change, own = withdrawal(scene.committee, ends=(GRANT,)), continuing._changes
+    change, own = withdrawal(scene.committee, ends=(GRANT,)), successor_ledger._changes
     assert await settled(scene, change)
     with monkeypatch.context() as patch:
-        patch.setattr(continuing, "_changes", lambda *given: own(*given)[::-1])
+        patch.setattr(successor_ledger, "_changes", lambda *given: own(*given)[::-1])
         await go_on(scene)
     answer = await scene.running.server.changes.ask(Question("ab" * 16))
     assert not answer.statements

@@ -12,9 +12,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import keyquorum.cli
-from keyquorum.admin.operators import bulletins, revocations
-from keyquorum.admin.operators.subjects import resolve
-from keyquorum.cli.operators import revoke as command
+from keyquorum.admin.documents import bulletins
+from keyquorum.admin.revocations import lists as revocations
+from keyquorum.admin.revocations.commands import revoke as command
+from keyquorum.admin.revocations.subjects import resolve
 from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -27,13 +28,13 @@ from keyquorum_core.operators.roster import operators_file, sign_roster
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.revocations import Revocation
 from keyquorum_core.subjects import MAX_FOUND
-from keyquorum_custodian.outlook.ends import ends, obstacle
-from keyquorum_custodian.outlook.judge import Judge
-from keyquorum_custodian.outlook.workers import WorkerCandidates
+from keyquorum_custodian.dry_runs.evaluation import Judge
+from keyquorum_custodian.dry_runs.expiries import ends, obstacle
+from keyquorum_custodian.dry_runs.workers import WorkerCandidates
 from keyquorum_custodian.server.calls.subjects import subjects as stated_subjects
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support import board
 from tests.support.boards import founded as hidden
 from tests.support.boards.founded import founded, scene
@@ -399,7 +400,7 @@ def test_a_listed_owner_does_not_hide_one_that_begins_alike_if_the_coordinator_d
     identity = cluster.committee.owner.identity.public
     said = FindSubjectResponse(owners=[{"identity": identity.to_bytes()}])
     monkeypatch.setattr(
-        "keyquorum.admin.operators.subjects._ask_coordinator", AsyncMock(return_value=as_unverified(said))
+        "keyquorum.admin.revocations.subjects._ask_coordinator", AsyncMock(return_value=as_unverified(said))
     )
     short = identity.fingerprint[:12]
     refused(Reason.NOT_FOUND, lambda: revoke("owner", short, asked=["ch-1"], listed=[f"{short:0<64}"]))

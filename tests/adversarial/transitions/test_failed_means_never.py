@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.operators.outcomes import NewEpoch
+from keyquorum.admin.keys.outcomes import NewEpoch
 from keyquorum.cluster.changes import Reading
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import key_topic
@@ -41,7 +41,7 @@ def test_a_decided_rotation(five, monkeypatch, lie):
         edits = {others[0]: denial, others[1]: denial, behind: {}}
     reading = Reading(stated(five, Question("0" * 32, (topic.tag,), (made.digest,)), edits), {})
     changes = Mock(ask=AsyncMock(return_value=reading))
-    monkeypatch.setattr("keyquorum.admin.operators.outcomes.ClusterChanges", lambda *_: changes)
+    monkeypatch.setattr("keyquorum.admin.keys.outcomes.ClusterChanges", lambda *_: changes)
     with pytest.raises(KeyquorumError, match=NOT_KNOWN):
         asyncio.run(NewEpoch(Mock(), Mock(roster=five.roster))._require_committed(made))
 

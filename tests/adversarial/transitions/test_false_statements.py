@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.inbox.completion import _asked_admins
+from keyquorum.admin.proposals.completion import _asked_admins
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.changes import Reading
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.changes.topics import Topic

@@ -9,12 +9,12 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
-from keyquorum.admin.transfers import _warn_of_lost_name
-from keyquorum.cluster.heirs import require_own
-from keyquorum.data.listing import revocation_report
-from keyquorum.data.small.epochs import SecretEpochs
-from keyquorum.jobs.reviews.methods import ReviewMethods
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.cluster.inheritance import require_own
+from keyquorum.data.ledger_changes import revocation_report
+from keyquorum.secrets.epochs import SecretEpochs
+from keyquorum.services.ledger_changes import ServiceListing
+from keyquorum.sharing.reviews.methods import ReviewMethods
+from keyquorum.sharing.transfers import _warn_of_lost_name
 from keyquorum_core.changes.owners import (
     CipherValue,
     DataSetValue,
@@ -30,9 +30,9 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_gpu_worker.coordinator.standing import require_standing
+from keyquorum_gpu_worker.services.lease_confirmation import require_standing
 from keyquorum_runtime.rpc.changes import read_question
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.bed.clock import START
 from tests.support.rights.sessions import session_of
 from tests.support.rights.transfers import (

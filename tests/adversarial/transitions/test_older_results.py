@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.cli import run
-from keyquorum.cli.owners import job_packed
 from keyquorum.cluster.progress import silent
+from keyquorum.jobs.commands import packed
 from keyquorum.jobs.packed import packing
 from keyquorum.jobs.packed.committee import _question, open_committee
 from keyquorum_core.ceremony.certified import peek_certificate
@@ -36,7 +36,7 @@ def unpack(site, tmp_path, monkeypatch, capsys):
     """Fetches and unpacks the result. Returns the command's JSON and its warnings."""
     committee, fetched = site.committee, tmp_path / "result.kqr"
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", PASSPHRASE)
-    monkeypatch.setattr(job_packed, "offline", lambda *_, **__: (site.profile, committee.folder / "alice.key.json"))
+    monkeypatch.setattr(packed, "offline", lambda *_, **__: (site.profile, committee.folder / "alice.key.json"))
     monkeypatch.setattr(packing, "download", lambda _, job, kind, write, *more: write(site.artifacts[kind]))
 
     def both(receipts=None, cosigners=None, answering=None, **members):

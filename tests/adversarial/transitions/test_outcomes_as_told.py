@@ -8,10 +8,10 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.operators import revocations
-from keyquorum.cli.operators import revoke
-from keyquorum.cluster.report import newest_outcome, not_known
-from keyquorum.console import signing
+from keyquorum.addons.console import signing
+from keyquorum.admin.revocations import lists as revocations
+from keyquorum.admin.revocations.commands import revoke
+from keyquorum.cluster.change_outcomes import newest_outcome, not_known
 from keyquorum_core.changes.delegations import in_ledger
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended
 from keyquorum_core.changes.topics import Topic

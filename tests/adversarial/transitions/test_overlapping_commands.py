@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.collateral import delivery
-from keyquorum.console import key_orders
-from keyquorum.data.listing import DataSetChanges
-from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.addons.collateral import delivery
+from keyquorum.addons.console import key_orders
+from keyquorum.data.ledger_changes import DataSetChanges
+from keyquorum.secrets.epochs import SecretEpochs
 from keyquorum_core.changes.owners import DataSetValue, Notice
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason

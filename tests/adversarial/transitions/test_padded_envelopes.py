@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum_coordinator.keys.certificates import fetch_certificate
+from keyquorum_coordinator.admin.keys.certificates import fetch_certificate
 from keyquorum_core.changes.rules import MAX_CONTENT
 from keyquorum_core.encoding.strict_json import compact
 from keyquorum_core.errors import Reason

@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.data.listing import revocation_report
+from keyquorum.data.ledger_changes import revocation_report
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from tests.support.restores.settings import backed_up

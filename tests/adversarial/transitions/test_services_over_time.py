@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.data.listing import revocation_report
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.data.ledger_changes import revocation_report
+from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.errors import Reason
 from tests.support.bed.clock import START
 from tests.support.ceremonies import Make

@@ -7,9 +7,9 @@ import pytest
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data import store
-from keyquorum.data.listing import DataSetChanges
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.sealed.opening import rewrap_header
+from keyquorum.data.sealed.key_release import rewrap_header
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.trust.data_notices import dependents

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest
+from keyquorum_coordinator.ledger.restoring.successor_ledger import continue_log
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.storage.database import Database

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum_coordinator.ledger import approval_requests as requests
+from keyquorum_coordinator.sharing import approval_requests as requests
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.rules import MAX_CONTENT

@@ -16,9 +16,9 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_core.times import moment
+from keyquorum_custodian.dry_runs.evaluation import Judge
+from keyquorum_custodian.dry_runs.expiries import ends, obstacle
 from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.outlook.ends import ends, obstacle
-from keyquorum_custodian.outlook.judge import Judge
 from keyquorum_custodian.server.calls.collateral import CollateralStoreService
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.trust.roster_files import install, read_next

@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.admin.collateral.issuer_keys import merged
-from keyquorum.admin.collateral.key_sets import IssuerAccess, fetch_keys, read_keys
-from keyquorum.admin.inbox.planning import _issuer, _require_fetchers_known
-from keyquorum_coordinator.ledger.issuer_keys import FetchedKeys
+from keyquorum.addons.collateral.issuer_keys import merged
+from keyquorum.addons.collateral.key_sets import IssuerAccess, fetch_keys, read_keys
+from keyquorum.admin.proposals.planning import _issuer, _require_fetchers_known
+from keyquorum_coordinator.sharing.issuer_keys import FetchedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import MAX_LIFETIME

@@ -11,13 +11,13 @@ from functools import partial
 import pytest
 
 from keyquorum.aio import AsyncClient
-from keyquorum.calls import warm_job
 from keyquorum.jobs import channel
-from keyquorum.jobs.services.forwarding import Forwarder
-from keyquorum.jobs.services.public_file import PublicFile
+from keyquorum.jobs.executor import warm_job
+from keyquorum.services.forwarding import Forwarder
+from keyquorum.services.public_file import PublicFile
 from keyquorum_coordinator.config import load_config
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_gpu_worker.sandbox import namespaces
 from keyquorum_protos.v1.channels_pb2 import ChannelData
 from keyquorum_protos.v1.channels_pb2_grpc import ChannelsStub
 from keyquorum_protos.v1.coordinator_pb2 import Outcome

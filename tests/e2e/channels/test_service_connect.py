@@ -13,7 +13,7 @@ import pytest
 import keyquorum
 from benchmarks.support.distance import Distance
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_gpu_worker.sandbox import namespaces
 from keyquorum_local.layout import program
 from keyquorum_runtime.listeners.ports import choose_port
 from tests.support import forked

@@ -17,12 +17,12 @@ from playwright.async_api import expect
 
 import keyquorum
 from keyquorum import Reason
+from keyquorum.addons.recovery.folder import RecoveryFolder
+from keyquorum.addons.recovery.store import locked_in_store
 from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import unlock
-from keyquorum.jobs.reviews import methods
-from keyquorum.recovery.folder import RecoveryFolder
-from keyquorum.recovery.store import locked_in_store
-from keyquorum_coordinator.api.reviews import MAX_WAITING
+from keyquorum.sharing.reviews import methods
+from keyquorum_coordinator.sharing.reviews_api import MAX_WAITING
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.request import Mailbox

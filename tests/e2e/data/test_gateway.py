@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import grpc
 import pytest
 
-from keyquorum.gateway.callers import remove_caller
+from keyquorum.addons.gateway.callers import remove_caller
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as pb
 from keyquorum_protos.v1.kubernetes_kms_pb2_grpc import KeyManagementServiceStub
 from tests.support.cluster import deciding, eventually, operator_of

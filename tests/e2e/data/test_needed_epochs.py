@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 import keyquorum.aio
-from keyquorum.admin.operators.orders import peek_order
+from keyquorum.admin.keys.orders import peek_order
 from keyquorum.cli import run
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan

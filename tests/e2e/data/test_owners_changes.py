@@ -11,7 +11,7 @@ import pytest
 
 import keyquorum
 from keyquorum import Reason
-from keyquorum.jobs.services.methods import ServiceMethods
+from keyquorum.services.methods import ServiceMethods
 from keyquorum_coordinator.config import load_config
 from tests.support.agents import Agent, describe, push
 from tests.support.ceremonies import refused

@@ -244,7 +244,7 @@ def test_deleting_needs_the_owners_signature(own, job, tmp_path, monkeypatch):
         stored = gina.push(client, tmp_path, "scans", "the only copy")
         done = client.submit(job, key=KEY, regions=["ch"]).id
         client.cancel(done)
-        monkeypatch.setattr("keyquorum.data.listing.DataSetChanges.remove", AsyncMock())
+        monkeypatch.setattr("keyquorum.data.ledger_changes.DataSetChanges.remove", AsyncMock())
         sign = Deletion.sign
         for forged, reason in (
             (lambda order, _: b"", Reason.SIGNATURE_MISSING),

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import keyquorum
-from keyquorum.data.small.stock import levels
+from keyquorum.secrets.reserve import levels
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.release.ciphertext import Header
 from tests.support.cluster import deciding, operator_of

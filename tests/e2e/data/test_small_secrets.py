@@ -12,7 +12,7 @@ import pytest
 
 import keyquorum.aio
 from keyquorum.cli import run
-from keyquorum.data.small.source import SlotKeySource
+from keyquorum.secrets.slot_keys import SlotKeySource
 from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
 from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.release.ciphertext import OVERHEAD, Header, epoch_of

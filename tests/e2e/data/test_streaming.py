@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.jail import fuse
+from keyquorum_gpu_worker.sandbox import fuse
 from keyquorum_local.layout import REGION
 from tests.support.agents import Agent, describe
 from tests.support.cluster import eventually

@@ -23,13 +23,13 @@ from keyquorum import Reason
 from keyquorum.cli import run
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.sealed.opening import fetch_sealing_key
+from keyquorum.data.sealed.key_release import fetch_sealing_key
 from keyquorum.data.sealed.sealing import Sealer
-from keyquorum.jobs import apart
+from keyquorum.jobs import separate_inputs
 from keyquorum.jobs.folders.digests import LARGE_BYTES
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import pack
-from keyquorum_coordinator.api.delegates import _NEEDS
+from keyquorum_coordinator.sharing.delegates import _NEEDS
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
@@ -44,7 +44,7 @@ from keyquorum_protos.v1.data_notices_pb2 import ListDependentsRequest
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_protos.v1.workloads_pb2 import SvidRequest, SvidResponse
 from keyquorum_runtime.caller.transfer import ArtifactTransfer
-from keyquorum_runtime.rpc.claimed import shown as as_unverified
+from keyquorum_runtime.rpc.unverified import shown as as_unverified
 from tests.support import forked
 from tests.support.ceremonies import refused
 from tests.support.cluster import KEY, deciding, eventually, make_quick_to_open, operator_of
@@ -240,7 +240,7 @@ def test_no_call_of_a_member_reaches_a_job_or_data_set_beyond_its_limits(team, j
 
 def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(team, job, tmp_path, monkeypatch):
     """They have no digest, so the commit would not notice. The damage would outlast the member's removal."""
-    alice, folder, upload, errors = team.client, shutil.copytree(job, tmp_path / "large"), apart.upload, []
+    alice, folder, upload, errors = team.client, shutil.copytree(job, tmp_path / "large"), separate_inputs.upload, []
     (folder / "input").write_bytes(bytes(LARGE_BYTES))
     alice.team_add("hospital", until="1h", actions="submit")
 
@@ -261,10 +261,10 @@ def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(t
         for each in (kind, "bundle"):  # the other jobs of an array use the bundle
             await asyncio.to_thread(member._run, spoil(job_id, each, part.size))
 
-    monkeypatch.setattr(apart, "APART_BYTES", LARGE_BYTES)
+    monkeypatch.setattr(separate_inputs, "APART_BYTES", LARGE_BYTES)
     with team.member() as member:
         with monkeypatch.context() as patch:
-            patch.setattr(apart, "upload", spoiled)
+            patch.setattr(separate_inputs, "upload", spoiled)
             first = alice.submit(folder, key=KEY, regions=[team.running.region])
         own = member.submit(folder, key=KEY, regions=[team.running.region])
         assert "4711" in echo(member, own)

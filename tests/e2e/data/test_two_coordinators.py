@@ -11,7 +11,7 @@ import pytest
 import keyquorum
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log, verify_log
-from keyquorum_core.leaves.types import parse_ledger_entry
+from keyquorum_core.entries.types import parse_ledger_entry
 from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_local.cluster import Cluster
 from tests.support import forked

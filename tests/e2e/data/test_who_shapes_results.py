@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum import Reason
-from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.outputs import collect_outputs
-from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.jobs.attempt.outputs import collect_outputs
+from keyquorum_gpu_worker.sandbox.runner import JobRun
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from tests.support.ceremonies import refused
 from tests.support.rights.clean_room import START, room, running
 from tests.support.software import write

@@ -6,7 +6,7 @@ import pytest
 
 import keyquorum
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_gpu_worker.sandbox import namespaces
 from tests.support.cluster import deciding, operator_of
 from tests.support.software import docker_archive, shell_layer, write
 

@@ -9,7 +9,7 @@ import pytest
 from blake3 import blake3
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from keyquorum.jobs import apart
+from keyquorum.jobs import separate_inputs
 from keyquorum.jobs.arrays import ArrayFolder
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import read_folder
@@ -33,7 +33,7 @@ def client(running):
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(apart, "APART_BYTES", 8 << 20)
+    monkeypatch.setattr(separate_inputs, "APART_BYTES", 8 << 20)
     (tmp_path / "job.toml").write_text(
         f'entrypoint = ["sh", "run.sh"]\nclassification = "research"\nregions = ["{REGION}"]\n'
     )

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_gpu_worker.sandbox import namespaces
 from keyquorum_local.cluster import Cluster, program
 from tests.support import forked
 from tests.support.cluster import Running, lay_out

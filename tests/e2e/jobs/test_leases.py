@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import keyquorum
-from keyquorum_gpu_worker.jail.scratch import choose_base
+from keyquorum_gpu_worker.sandbox.scratch import choose_base
 from tests.support.cluster import Running, eventually
 
 pytestmark = pytest.mark.slow

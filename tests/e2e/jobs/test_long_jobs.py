@@ -13,7 +13,7 @@ from keyquorum.cli import run
 from keyquorum.jobs.arrays import ArrayFolder
 from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT
 from keyquorum_core.job.manifest import Subject
-from keyquorum_gpu_worker.jail.processes import descendants
+from keyquorum_gpu_worker.sandbox.processes import descendants
 from tests.support import forked
 from tests.support.cluster import eventually, files_in
 from tests.support.processes.scheduling import idle, other_worker, submit_script

@@ -17,12 +17,12 @@ import pytest
 from keyquorum.cli import run
 from keyquorum.jobs.packed.sections import framed
 from keyquorum_coordinator.cli.init import issue_certificate
-from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.ranks import Attempt
-from keyquorum_gpu_worker.attempt import execution
-from keyquorum_gpu_worker.attempt.ranks import meeting
+from keyquorum_core.job.shared_fields import MAX_NODES
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.jail.runner import JobRun
+from keyquorum_gpu_worker.jobs.attempt import execution
+from keyquorum_gpu_worker.jobs.attempt.ranks import meeting
+from keyquorum_gpu_worker.sandbox.runner import JobRun
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, WORKER

@@ -21,7 +21,7 @@ import keyquorum_gpu_worker
 from examples.model_server.train import train
 from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError, RefusedError
-from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_gpu_worker.sandbox import namespaces
 from tests.support.agents import Agent, describe, processes_with, push
 from tests.support.cluster import eventually, files_in
 from tests.support.software import wheel, write

@@ -8,7 +8,7 @@ from contextlib import nullcontext
 import pytest
 
 from keyquorum_core.errors import MalformedError
-from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_gpu_worker.sandbox import namespaces
 from keyquorum_local.cluster import program
 from keyquorum_local.trial import job_trial
 from tests.support import forked

@@ -7,9 +7,9 @@ import shutil
 
 import pytest
 
-from keyquorum.data.age.recipient import RecipientFile
-from keyquorum.data.age.stanza import Stanza
-from keyquorum.gateway.transit_bodies import ciphertext_members
+from keyquorum.addons.gateway.transit_bodies import ciphertext_members
+from keyquorum.secrets.age.recipient import RecipientFile
+from keyquorum.secrets.age.stanza import Stanza
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.transcript import transcript
 from tests.support.boards.guides import Guide

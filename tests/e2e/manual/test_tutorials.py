@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_gpu_worker.sandbox import namespaces
 from keyquorum_local.layout import admit_owner, open_layout
 from tests.support.installed.roles import from_wheels
 from tests.support.tutorials.reader import Reader

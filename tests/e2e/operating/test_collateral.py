@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from keyquorum.admin.inbox.custodians import newest_changes
+from keyquorum.admin.proposals.custodians import newest_changes
 from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import create_keys
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor

@@ -11,9 +11,9 @@ import pytest
 from playwright.async_api import expect
 
 import keyquorum
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.policies import load_source, sign_policy
-from keyquorum.console.caller import ConsoleClient
+from keyquorum.addons.console.caller import ConsoleClient
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.policies.sources import load_source, sign_policy
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.cluster import Cluster

@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 import keyquorum
-from keyquorum.admin.inbox import Inbox
+from keyquorum.admin.proposals import Inbox
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from keyquorum.admin.operators.orders import cosign_order
+from keyquorum.admin.keys.orders import cosign_order
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.keywrap import load_keys
 from keyquorum_core.crypto.signing import Identity

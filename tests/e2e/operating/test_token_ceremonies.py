@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.rekey import reseal

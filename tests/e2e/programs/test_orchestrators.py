@@ -17,7 +17,7 @@ import keyquorum
 import keyquorum.aio
 from keyquorum import Reason, Stage
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.jobs import apart, wait_reasons
+from keyquorum.jobs import separate_inputs, wait_reasons
 from keyquorum.jobs.idempotency import Idempotency
 from keyquorum_local.layout import program
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -55,7 +55,7 @@ def elsewhere(client, tmp_path):
 
 @pytest.fixture
 def large(job, monkeypatch):
-    monkeypatch.setattr(apart, "APART_BYTES", 8 << 20)
+    monkeypatch.setattr(separate_inputs, "APART_BYTES", 8 << 20)
     (job / "large").write_bytes(os.urandom(8 << 20))
     return job
 

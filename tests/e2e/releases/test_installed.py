@@ -18,11 +18,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 WEB = (
-    *("keyquorum.console", "keyquorum.cli.owners.console", "keyquorum.cli.auditors.witness"),
+    *("keyquorum.addons.console", "keyquorum.addons.audit.commands.witness"),
     "keyquorum_runtime.listeners",
 )
-GATEWAY = ("keyquorum.gateway", "keyquorum.cli.owners.gateway")
-TABLES = ("keyquorum.prepare", "keyquorum.parquet", "keyquorum.cli.owners.prepare")
+GATEWAY = ("keyquorum.addons.gateway",)
+TABLES = ("keyquorum.prepare", "keyquorum.parquet", "keyquorum.addons.prepare")
 OPTIONAL = {
     **dict.fromkeys(("starlette", "uvicorn", "jinja2"), WEB),
     **dict.fromkeys(("httptools", "prometheus_client", "tomlkit"), GATEWAY),

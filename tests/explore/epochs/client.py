@@ -15,9 +15,9 @@ from itertools import combinations
 from types import SimpleNamespace
 from typing import NamedTuple
 
-from keyquorum.admin import key_methods
-from keyquorum.admin.operators import outcomes
-from keyquorum.cluster import held_epochs, keys, report
+from keyquorum.admin.keys import methods as key_methods
+from keyquorum.admin.keys import outcomes
+from keyquorum.cluster import change_outcomes, held_epochs, keys
 from keyquorum_core.changes import agreement
 from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
 from keyquorum_core.changes.epochs import ERASED
@@ -192,7 +192,7 @@ class Client:
 
     def install(self, patch) -> None:
         patch.setattr(agreement, "LedgerStatement", SimpleNamespace(verify=lambda statement, _: statement))
-        patch.setattr(report, "_LOG", SimpleNamespace(warning=lambda *_: None))
+        patch.setattr(change_outcomes, "_LOG", SimpleNamespace(warning=lambda *_: None))
         patch.setattr(keys, "_PAUSES", ())
         for module in (keys, outcomes):
             patch.setattr(module, "Changes", lambda *_: self)

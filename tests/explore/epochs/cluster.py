@@ -20,7 +20,7 @@ from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes import rules
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, sign_many
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.legacy import epoch_lists
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE, sign_roster

@@ -24,9 +24,9 @@ from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_custodian.ceremonies import following
+from keyquorum_custodian.ceremonies import ledger_effects
 from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
-from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
 from keyquorum_custodian.ceremonies.make import MakeParticipant
 from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.decide.ceremonies.destroying import check_destroying
@@ -36,7 +36,7 @@ from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRecord
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.epochs import EpochsInUse, HeldEpoch
-from keyquorum_custodian.keys.verified import EpochCertificateFacts
+from keyquorum_custodian.keys.verified_epochs import EpochCertificateFacts
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes as ledger
@@ -287,7 +287,7 @@ class Custodians:
         """Stand-ins for what a statement has besides epochs, and for the log."""
         patch.setattr(description, "Certificates", lambda _: self._certificates)
         patch.setattr(statements, "subjects", lambda *_: ())
-        for module in (ledger, following):
+        for module in (ledger, ledger_effects):
             patch.setattr(module, "logger", lambda: SimpleNamespace(info=_passes, warning=_passes))
 
 

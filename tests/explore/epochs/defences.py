@@ -8,12 +8,12 @@ from collections.abc import Callable
 from types import CodeType
 from typing import NamedTuple
 
-from keyquorum.admin.operators.outcomes import NewEpoch
+from keyquorum.admin.keys.outcomes import NewEpoch
 from keyquorum.cluster import held_epochs, keys
 from keyquorum.cluster.held_epochs import EpochListings
 from keyquorum_core.changes import agreement, epochs
 from keyquorum_core.legacy import epoch_lists
-from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
 from keyquorum_custodian.ceremonies.make import MakeParticipant
 from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs

@@ -25,8 +25,8 @@ from keyquorum_custodian.ledger import changes
 from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.release.revocations import CustodianRevocations
 from keyquorum_custodian.server.calls.statements import state
-from keyquorum_custodian.transitions import kept
-from keyquorum_custodian.transitions.kept import RetainedChanges
+from keyquorum_custodian.transitions import retained_changes as kept
+from keyquorum_custodian.transitions.retained_changes import RetainedChanges
 from keyquorum_custodian.trust import bulletins, ledger_documents
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.vector_files import NOW

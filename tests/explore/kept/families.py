@@ -12,21 +12,21 @@ from keyquorum_core.ceremony.plan import NO_EPOCH, OrderedBy
 from keyquorum_core.changes import handover, owners, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, Asker
 from keyquorum_core.changes.cancellations import Cancellation, require_not_cancelled
-from keyquorum_core.changes.decided import CommitDeclaration
+from keyquorum_core.changes.commit_declarations import CommitDeclaration
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.epochs import ERASURE, Erasure, key_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.legacy import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import NOTHING
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.members import require_member
 from keyquorum_custodian.decide.release.approvals import Approvers

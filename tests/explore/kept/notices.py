@@ -16,9 +16,9 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
-from keyquorum_custodian.ceremonies.following import LedgerEffects
+from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
 from keyquorum_custodian.trust.data_notices import DataNotices, needing
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.cluster.make_epoch_vectors import EVERYONE, ceremony

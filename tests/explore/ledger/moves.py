@@ -15,7 +15,7 @@ from functools import cache
 from itertools import permutations
 from typing import NamedTuple
 
-from keyquorum_core.deciding import meets_commit_quorums
+from keyquorum_core.commit_quorums import meets_commit_quorums
 from keyquorum_core.operators.roster import Roster
 from tests.explore.ledger.scene import Defence, Leaf, Ledger, Scene, Successor
 

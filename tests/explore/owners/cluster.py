@@ -10,8 +10,8 @@ import asyncio
 from functools import partial
 from types import SimpleNamespace as Stub
 
-from keyquorum.jobs.services import methods
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.services import methods
+from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation, StatedChange
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import UPGRADED
@@ -24,7 +24,7 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.permits import Data
 from keyquorum_custodian.decide.release.data_sets import DataSets
-from keyquorum_gpu_worker.coordinator import standing
+from keyquorum_gpu_worker.services import lease_confirmation
 from scripts.vectors.cluster.make_change_vectors import FIRST
 from scripts.vectors.vector_files import NOW
 from tests.explore.kept import custodian, families
@@ -48,7 +48,9 @@ def stand_in(patch) -> None:
     patch.setattr(asyncio, "to_thread", at_once)
     patch.setattr(methods, "_read", read)
     patch.setattr(methods, "track", lambda *_: asyncio.sleep(0))
-    patch.setattr(standing._Custodians, "ask", lambda own, topics, **_: own.link.tell_agent(own.manifest, topics))
+    patch.setattr(
+        lease_confirmation._Custodians, "ask", lambda own, topics, **_: own.link.tell_agent(own.manifest, topics)
+    )
 
 
 def public(who: str):
@@ -112,7 +114,7 @@ class Cluster:
     async def agent_runs(self, manifest, subject: bytes) -> bool:
         """The lease is from a corrupt quorum of an earlier rule."""
         try:
-            await standing.require_standing(self, FIRST, manifest, subject)
+            await lease_confirmation.require_standing(self, FIRST, manifest, subject)
         except KeyquorumError:
             return False
         return True
@@ -126,7 +128,9 @@ class Cluster:
         states = {each.tag: state(each) for each in topics}
         said = Stub(topic=states.get, owner_fingerprint=self.control.identity(NAME).fingerprint)
         said.passed_on = self.rights.passed_on(NAME, list(states), self.at.withdrawn.current())
-        return standing._Answer(FIRST, manifest, {each.id: said for each in FIRST.custodians}, {}, self.contents)
+        return lease_confirmation._Answer(
+            FIRST, manifest, {each.id: said for each in FIRST.custodians}, {}, self.contents
+        )
 
     # -- what a command sees -------------------------------------------------------------------------------------------
 

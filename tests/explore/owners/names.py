@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import closing, suppress
 from itertools import count
 
-from keyquorum.data.meaning import require_meant
+from keyquorum.data.name_resolution import require_meant
 from keyquorum_core.changes.owners import DataSetValue, data_set_topic, ended, open_owners, removal_id, replaced
 from keyquorum_core.errors import KeyquorumError
 from tests.explore.owners.cluster import NAME, OWN_NAMES, Client, Cluster, public

@@ -13,7 +13,7 @@ from hashlib import sha256
 from random import Random
 from types import SimpleNamespace as Stub
 
-from keyquorum.data.listing import revocation_report
+from keyquorum.data.ledger_changes import revocation_report
 from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue, Withdrawal

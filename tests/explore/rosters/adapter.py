@@ -18,10 +18,11 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_custodian.decide.replacements import have_stopped
 from keyquorum_custodian.decide.transitions import commits, roster_rules
 from keyquorum_custodian.ledger.vouchers import DECIDED
-from keyquorum_custodian.transitions import confirmations, decisions
+from keyquorum_custodian.transitions import commits as decisions
+from keyquorum_custodian.transitions import declarations
 from tests.explore.rosters.chains import Link, Voter
 
-_MODULES = roster_rules, commits, decisions, confirmations
+_MODULES = roster_rules, commits, decisions, declarations
 LONG_AGO, NOW = 1_800_000_000, 1_801_000_000
 """All rosters were signed, and all forks made, long ago. Only what voters still vouch for has a lasting effect."""
 

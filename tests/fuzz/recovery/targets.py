@@ -4,9 +4,9 @@ import io
 
 import pyarrow as pa
 
-from keyquorum.prepare.string_stream import read_batches
-from keyquorum.recovery.age_file import AgeHeader
-from keyquorum.recovery.derived import locked_key
+from keyquorum.addons.prepare.string_stream import read_batches
+from keyquorum.addons.recovery.age_file import AgeHeader
+from keyquorum.addons.recovery.derived import locked_key
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.recovery.answer import AnswerHead, RecoveryAnswer
 from keyquorum_core.recovery.file import pack, unpack

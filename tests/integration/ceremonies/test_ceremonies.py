@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
 from keyquorum_coordinator.storage.database import OutboxRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import CeremonyKind
+from keyquorum_core.entries.types import NOTHING, Ceremony, parse_ledger_entry
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_core.leaves.types import NOTHING, Ceremony, parse_ledger_entry
 from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.bed.ceremonies import with_coordinator
@@ -60,8 +60,8 @@ async def scene(template: Committee, tmp_path: Path, clock: Clock) -> AsyncItera
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver._RETRIES", (0.05,))
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_POLL", 0.05)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", (0.05,))
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.APPROVAL_POLL", 0.05)
 
     async def never(self: Tending) -> None:
         """Do nothing: the tests trigger each round themselves."""
@@ -219,7 +219,7 @@ async def test_a_scheduled_ceremony_that_waits_for_an_admin_holds_up_no_other_wo
     scene: CeremonyScene, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A hostile custodian can say so for a week. Repairs and the return of restored custodians share this loop."""
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.maintenance._FIRST_PAUSE", 0.0)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.maintenance._FIRST_PAUSE", 0.0)
     await scene.generate(policy=POLICY)
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
     monkeypatch.setattr(scene.committee.nodes["ch-1"].ceremonies.approvals, "automatic", lambda kind: kind != "rotate")
@@ -240,9 +240,9 @@ async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_othe
     scene: CeremonyScene, monkeypatch: pytest.MonkeyPatch, has_room: bool
 ) -> None:
     """A hostile one can claim at any time that it has lost an epoch."""
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.maintenance._FIRST_PAUSE", 0.0)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.maintenance._FIRST_PAUSE", 0.0)
     if not has_room:
-        monkeypatch.setattr("keyquorum_coordinator.ceremonies.maintenance._MAX_WAITING", 1)
+        monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.maintenance._MAX_WAITING", 1)
     for key_id, name in (("key-1", "is-1"), ("key-2", "no-1")):
         await scene.generate(key_id)
         await scene.down(name)

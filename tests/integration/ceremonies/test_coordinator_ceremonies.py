@@ -10,7 +10,7 @@ from typing import Any
 import grpc.aio
 import pytest
 
-from keyquorum_coordinator.ceremonies.make import MakeDriver
+from keyquorum_coordinator.admin.ceremonies.make import MakeDriver
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id

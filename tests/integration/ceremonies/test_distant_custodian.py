@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import grpc.aio
 import pytest
 
-from keyquorum_coordinator.ceremonies.ahead import distant
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.pipelining import distant
 from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, UnavailableError
@@ -36,12 +36,13 @@ async def scene(tmp_path, monkeypatch) -> AsyncIterator[CeremonyScene]:
         """The tests start each round themselves."""
 
     monkeypatch.setattr(Tending, "forever", never)
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver._RETRIES", ())
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", ())
     committee = found_committee(tmp_path / "custodians", (*THREE, ("se-1", "SE")), {"at_least": 2})
     async with with_coordinator(committee, tmp_path / "coordinator") as opened:
         await opened.generate()
         monkeypatch.setattr(
-            "keyquorum_coordinator.ceremonies.make.distant", lambda links, names: links[FAR] if FAR in names else None
+            "keyquorum_coordinator.admin.ceremonies.make.distant",
+            lambda links, names: links[FAR] if FAR in names else None,
         )
         yield opened
 
@@ -58,7 +59,7 @@ def delayed(scene, monkeypatch, step: str, *, until: str, lost: bool = False) ->
 
     # However slow the machine is, the call that comes ahead waits for the step before.
     monkeypatch.setattr("keyquorum_custodian.server.calls.services._OVERTAKEN", (0.02,) * 3000)
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.GRACE", 60)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.GRACE", 60)
     with (
         scene.wire.rewrite(f"Ceremonies/{step}", hold, at=FAR),
         scene.wire.rewrite(f"Ceremonies/{until}", lambda _: taken.set(), at=FAR),
@@ -89,7 +90,7 @@ async def test_a_custodian_that_refuses_a_call_ahead_is_asked_again(scene, monke
             overtaken.set()
 
     overtaken = asyncio.Event()
-    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.GRACE", 60)
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.GRACE", 60)
     scene.wire.rewrite_requests("Ceremonies/Propose", hold, at=FAR)
     with scene.wire.rewrite_requests("Ceremonies/Share", note, at=FAR) as calls:
         await scene.run(await scene.plan(CeremonyKind.ROTATE))

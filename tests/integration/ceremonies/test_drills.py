@@ -12,17 +12,17 @@ from pathlib import Path
 import grpc.aio
 import pytest
 
-from keyquorum.admin.inbox.declaration import read_declaration
-from keyquorum.admin.operators.policies import SETS, compile_set
-from keyquorum_coordinator.drills.engine import DrillEngine
+from keyquorum.admin.policies.sources import SETS, compile_set
+from keyquorum.admin.proposals.declaration import read_declaration
+from keyquorum_coordinator.admin.drills.engine import DrillEngine
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.drill_report import FULL, KINDS, DrillOutcome, DrillReport
+from keyquorum_core.entries.types import DrillEntry, parse_ledger_entry
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_core.joining.words import words_of
-from keyquorum_core.leaves.types import DrillEntry, parse_ledger_entry
+from keyquorum_core.joining.fingerprint_phrase import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.lists import LIST_KINDS

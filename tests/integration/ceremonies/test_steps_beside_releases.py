@@ -23,7 +23,7 @@ from keyquorum_core.ceremony.rebuild import GIFT_TYPE, REBUILD_REQUEST_TYPE, Reb
 from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign
 from keyquorum_custodian.keys.epochs import HeldEpoch
-from keyquorum_custodian.keys.verified import EpochCertificateFacts
+from keyquorum_custodian.keys.verified_epochs import EpochCertificateFacts
 from keyquorum_custodian.offload import WorkThread
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import custodian_pb2 as pb

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum_coordinator import migrations
-from keyquorum_coordinator.ceremonies import driver, takeover
+from keyquorum_coordinator.admin.ceremonies import driver, takeover
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from tests.support.bed.ceremonies import ceremony_engine

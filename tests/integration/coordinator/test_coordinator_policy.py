@@ -17,12 +17,12 @@ from keyquorum_coordinator import migrations
 from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy, install_document
-from keyquorum_coordinator.jobs.stored.leaves import denying_decision
+from keyquorum_coordinator.jobs.stored.ledger_entries import denying_decision
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.entries.types import NO_POLICY, JobDenied, parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.leaves.types import NO_POLICY, JobDenied, parse_ledger_entry
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb

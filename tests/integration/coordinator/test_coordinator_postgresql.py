@@ -18,7 +18,7 @@ from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.storage import engine as engines
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
-from keyquorum_coordinator.storage.plain import look_up
+from keyquorum_coordinator.storage.plain_sql import look_up
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from tests.support.outside.postgres import Postgres, Wire, bouncer
 from tests.support.scenes.coordinator import new_job

@@ -13,8 +13,8 @@ import grpc.aio
 import pytest
 
 from keyquorum_coordinator.jobs.dispatching.quarantine import ALARM, entries
+from keyquorum_core.entries.types import AlarmEntry, parse_ledger_entry
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.leaves.types import AlarmEntry, parse_ledger_entry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support import forked
 from tests.support.fakes.fake_ceremonies import start_committee

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
+from keyquorum_coordinator.admin.revocations import MAX_RELAYED
 from keyquorum_coordinator.jobs.dispatching.quarantine import entries
-from keyquorum_coordinator.jobs.revocations import MAX_RELAYED
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.entries.types import RevocationEntry, parse_ledger_entry
 from keyquorum_core.errors import Reason
-from keyquorum_core.leaves.types import RevocationEntry, parse_ledger_entry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee

@@ -13,10 +13,10 @@ from typing import Any
 import grpc.aio
 import pytest
 
+from keyquorum_core.entries.types import TelemetryEntry as TelemetryLeaf
+from keyquorum_core.entries.types import parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.telemetry import worker_digest
-from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
-from keyquorum_core.leaves.types import parse_ledger_entry
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error

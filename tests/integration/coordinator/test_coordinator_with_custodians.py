@@ -13,10 +13,10 @@ from keyquorum_coordinator.custodians import fanout
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import Combiner, context
+from keyquorum_core.entries.types import JobSubmitted, parse_ledger_entry
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest
 from keyquorum_core.job.manifest import subject as subject_of
-from keyquorum_core.leaves.types import JobSubmitted, parse_ledger_entry
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import KeyRequest, peek_request, sign_key_request
 from keyquorum_core.release.protocol import (

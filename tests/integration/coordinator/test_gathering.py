@@ -8,8 +8,8 @@ import pytest
 
 from keyquorum_coordinator.jobs.dispatching import dispatch, gathering
 from keyquorum_coordinator.jobs.dispatching.queue import Queued
-from keyquorum_coordinator.jobs.stored import moves
-from keyquorum_coordinator.jobs.stored.moves import take_all
+from keyquorum_coordinator.jobs.stored import row_updates
+from keyquorum_coordinator.jobs.stored.row_updates import take_all
 from keyquorum_coordinator.jobs.stored.states import MAX_ATTEMPTS
 from keyquorum_coordinator.jobs.stored.uploads import parts_of
 from keyquorum_core.errors import Reason, UnavailableError
@@ -297,8 +297,8 @@ async def test_a_slow_call_of_an_earlier_rank_does_not_end_the_next_attempt(
 @pytest.mark.parametrize(("day", "last"), [(86400, "failed"), (1, "ready")])
 async def test_a_job_that_saves_a_checkpoint_and_always_fails_ends(running, owner, alice, day, last, how, monkeypatch):
     """Losses that are far apart are preemptions."""
-    monkeypatch.setattr(moves, "MAX_CREDITS", 2)
-    monkeypatch.setattr(moves, "_DAY", day)
+    monkeypatch.setattr(row_updates, "MAX_CREDITS", 2)
+    monkeypatch.setattr(row_updates, "_DAY", day)
     job, parts = await ready(owner, alice, 2), ("ckpt-a", "ckpt-a1")
     states = [await lose_a_rank(running, job, alice, attempt, parts, how) for attempt in range(1 + MAX_ATTEMPTS)]
     assert states == ["ready"] * MAX_ATTEMPTS + [last]

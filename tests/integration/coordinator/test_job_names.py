@@ -55,7 +55,7 @@ def test_a_name_is_one_short_printable_line(name):
 
 @pytest.mark.slow
 async def test_a_search_reads_all_pages_and_tells_the_coordinator_nothing(owner, alice, tmp_path, monkeypatch):
-    monkeypatch.setattr("keyquorum_coordinator.api.services._PAGE_BYTES", 1)
+    monkeypatch.setattr("keyquorum_coordinator.api.handlers._PAGE_BYTES", 1)
     first = await named(alice, owner, "Merger of Zebra, STRASSE 5")
     await named(alice, owner, "zebra backtest")
     await named(alice, owner, "payroll")

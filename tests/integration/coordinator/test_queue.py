@@ -8,7 +8,7 @@ import pytest
 
 from keyquorum.jobs.arrays import indexes_of
 from keyquorum.jobs.queue import list_jobs
-from keyquorum_coordinator.jobs.stored.moves import take_all
+from keyquorum_coordinator.jobs.stored.row_updates import take_all
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.job.attachments import SharedBundle
@@ -121,7 +121,7 @@ async def test_a_restart_ends_the_pause_of_a_worker(owner, alice, worker):
 
 
 async def test_pages_end_at_a_size_and_the_client_reads_them_all(owner, alice, monkeypatch):
-    monkeypatch.setattr("keyquorum_coordinator.api.services._PAGE_BYTES", 1)
+    monkeypatch.setattr("keyquorum_coordinator.api.handlers._PAGE_BYTES", 1)
     jobs = sorted([await submit(alice, owner) for _ in range(3)], reverse=True)
     assert len((await alice.jobs.List(pb.ListJobsRequest(paged=True))).jobs) == 1
     assert len((await alice.jobs.List(pb.ListJobsRequest())).jobs) == 3
@@ -152,7 +152,7 @@ async def test_only_the_worker_of_a_job_reaches_its_checkpoint_and_log(running, 
     read = pb.ReadLogRequest(job_id=job)
     assert list((await alice.jobs.ReadLog(read)).pieces) == [append.piece]
     assert (await refusal(running.caller("owner", "bob").jobs.ReadLog(read))).reason is Reason.NOT_FOUND
-    monkeypatch.setattr("keyquorum_coordinator.jobs.stored.interim.MAX_LOG_BYTES", 7)
+    monkeypatch.setattr("keyquorum_coordinator.jobs.stored.live_artifacts.MAX_LOG_BYTES", 7)
     append.piece.offset = 4
     assert (await refusal(worker.workers.AppendLog(append))).reason is Reason.TOO_LARGE
 

@@ -20,16 +20,16 @@ from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.outbox import find_request_ids
 from keyquorum_coordinator.ledger.restoring import recovery
 from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
-from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.restoring.newest_file import read_newest
+from keyquorum_coordinator.ledger.restoring.successor_ledger import continue_log
 from keyquorum_coordinator.ledger.setup import open_log, restore_entries
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.changes.delegations import Delegations
+from keyquorum_core.entries.successor_ledger import follow_successor_ledger
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.manifest import sign_manifest
-from keyquorum_core.leaves.continuation import follow_successor_ledger
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, open_checkpoint
 from keyquorum_core.ledger.notes import MAX_SIGNATURES, NoteSignature
 from keyquorum_core.ledger.replay import plan

@@ -11,9 +11,9 @@ from keyquorum_coordinator.api.requests import jobs as job_requests
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.storage.database import QuarantineRow
+from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import SMALL_BYTES
-from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee

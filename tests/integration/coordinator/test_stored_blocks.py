@@ -27,8 +27,8 @@ from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
-from keyquorum_gpu_worker.coordinator.data_download import cache_of, read_body
+from keyquorum_gpu_worker.data.block_cache import BlockCache
+from keyquorum_gpu_worker.data.download import cache_of, read_body
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks import read_urls

@@ -6,11 +6,11 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.inbox import custodians
+from keyquorum.admin.proposals import custodians
 from keyquorum_coordinator.data.notices import NoticeRelay
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
-from keyquorum_custodian.outlook.ends import INVENTORY, REFERENCE_VALUES
+from keyquorum_custodian.dry_runs.expiries import INVENTORY, REFERENCE_VALUES
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from tests.support.ceremonies import refused
 from tests.support.logs.reads_in_a_fork import fork, witnessed

@@ -7,15 +7,15 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.inbox.completion import _asked_admins
+from keyquorum.admin.proposals.completion import _asked_admins
 from keyquorum_core.backup.checks import BackupCheck
 from keyquorum_core.backup.file import BackupReader
 from keyquorum_core.backup.records import pack_entries
 from keyquorum_core.ceremony.plan import PLAN_TYPE, open_plan
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity, sign
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.backup.records import forget_backups

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
 from keyquorum_coordinator.storage.database import CeremonyRow
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_protos.v1 import coordinator_pb2 as pb

@@ -14,7 +14,7 @@ import pytest
 
 from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, parse_log_keys
 from keyquorum_coordinator.ledger.witnessing import round as rounds
-from keyquorum_core.leaves.types import AlarmEntry, parse_ledger_entry
+from keyquorum_core.entries.types import AlarmEntry, parse_ledger_entry
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
 from keyquorum_core.ledger.tlog_proof import TlogProof

@@ -10,8 +10,8 @@ import pytest
 
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.restoring.lost_log import change_id
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.bed.cluster import next_roster, running_cluster, scene
 from tests.support.bed.committee import found_committee

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.admin.audit.events import MonitorEvent
-from keyquorum.admin.audit.watch import Monitor, Watching
-from keyquorum.admin.audit.watch_state import WatchState
+from keyquorum.addons.audit.events import MonitorEvent
+from keyquorum.addons.audit.watch import Monitor, Watching
+from keyquorum.addons.audit.watch_state import WatchState
 from keyquorum.cluster.ledger.export import export
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum.cluster.ledger.proving import LoggedEntry, prove

@@ -20,9 +20,7 @@ from sqlalchemy import func, select
 
 from keyquorum_coordinator.storage.database import OutboxRow
 from keyquorum_core.crypto.signing import peek_payload
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import MANIFEST_TYPE
-from keyquorum_core.leaves.types import (
+from keyquorum_core.entries.types import (
     NOTHING,
     Ceremony,
     ChangeEntry,
@@ -33,6 +31,8 @@ from keyquorum_core.leaves.types import (
     RosterInUseEntry,
     parse_ledger_entry,
 )
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import MANIFEST_TYPE
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb

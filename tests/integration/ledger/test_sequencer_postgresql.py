@@ -24,11 +24,11 @@ from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
-from keyquorum_coordinator.ledger.stores.leaf_store import MovedError
+from keyquorum_coordinator.ledger.stores.entry_store import MovedError
 from keyquorum_coordinator.storage.database import Base, Database
 from keyquorum_coordinator.storage.engine import make_engine
+from keyquorum_core.entries.types import ChangeEntry, JobSubmitted, RosterInUseEntry, parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.leaves.types import ChangeEntry, JobSubmitted, RosterInUseEntry, parse_ledger_entry
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_ceremonies import start_committee

@@ -10,7 +10,7 @@ from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
-from keyquorum_coordinator.storage.plain import look_up
+from keyquorum_coordinator.storage.plain_sql import look_up
 from keyquorum_core.errors import KeyquorumError, MalformedError, UnavailableError
 from tests.support.bed.committee import found_committee
 from tests.support.bed.founding import found_ledger

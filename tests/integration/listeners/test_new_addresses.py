@@ -9,7 +9,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.link import BoardLink
 from keyquorum_custodian.cli.unattended import set_members
 from keyquorum_custodian.config import load_config, parse_config, render_config
-from keyquorum_custodian.operator.reach import show_reach
+from keyquorum_custodian.operator.reachability import show_reach
 from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.moving import with_member
 from tests.support.boards.new_addresses import join_without_port, scene, workers

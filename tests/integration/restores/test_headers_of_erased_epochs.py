@@ -7,8 +7,8 @@ import pytest
 from sqlalchemy import update
 
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
-from keyquorum_coordinator.ceremonies.learning import Learning
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.admin.ceremonies.learning import Learning
 from keyquorum_coordinator.storage.database import CeremonyRow
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind
@@ -34,7 +34,7 @@ async def test_a_header_of_an_erased_epoch_replaces_no_good_one(scene, tmp_path,
     await rotate(scene)
     if cause == "receipt":  # a liar withholds it
         monkeypatch.setattr(
-            "keyquorum_coordinator.ceremonies.destroy.DestroyDriver._finish", AsyncMock(side_effect=DOWN)
+            "keyquorum_coordinator.admin.ceremonies.destroy.DestroyDriver._finish", AsyncMock(side_effect=DOWN)
         )
         await refusal(_destroy(scene, 3))
     else:  # the thief is faster than the search

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from sqlalchemy import delete
 
+from keyquorum.addons.recovery.store import locked_in_store
 from keyquorum.cluster.files.keyfiles import unlock
-from keyquorum.recovery.store import locked_in_store
 from keyquorum_coordinator.storage.index.generations import GENERATION, generation_of
 from keyquorum_coordinator.storage.index.tables import PositionRow
 from keyquorum_core.errors import StateError

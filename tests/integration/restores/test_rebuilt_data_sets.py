@@ -11,7 +11,7 @@ from sqlalchemy import delete, update
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.crypto.signing import Identity

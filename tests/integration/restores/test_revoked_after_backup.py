@@ -4,7 +4,7 @@ import pytest
 
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
-from keyquorum_coordinator.jobs import revocations
+from keyquorum_coordinator.admin import revocations
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
 from tests.support.bed.cluster import connect, fails, running_cluster, scene

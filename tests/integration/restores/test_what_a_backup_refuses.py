@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.recovery.locked import Locked, vouched_for
+from keyquorum.addons.recovery.locked_items import Locked, vouched_for
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.epochs import erasure_of
 from keyquorum_core.changes.owners import CipherValue

@@ -11,9 +11,9 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import RELEASE, operators_file, sign_roster
 from keyquorum_core.operators.roster_entries import Operator
-from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import load_config, load_roster
-from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
+from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_runtime.tls.certificates import self_signed
@@ -98,7 +98,7 @@ async def test_a_worker_that_cannot_save_a_roster_stops_only_at_the_end_of_the_o
     finally:
         await cluster.stop()
     read_only = Mock(side_effect=UnavailableError(Reason.STORAGE, "the folder is read-only"))
-    monkeypatch.setattr("keyquorum_gpu_worker.coordinator.rosters.replace_file", read_only)
+    monkeypatch.setattr("keyquorum_gpu_worker.cluster.rosters.replace_file", read_only)
     first = cluster.roster
     second = dataclasses.replace(first, version=2, previous=first.digest, expires_at=first.expires_at + 100)
     rosters.follow(sign_roster(second, [cluster.operator]))

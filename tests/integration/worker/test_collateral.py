@@ -36,7 +36,7 @@ from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bull
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.server.calls import collateral as at_custodian
 from keyquorum_custodian.trust.collateral import KeptCollateral
-from keyquorum_gpu_worker.coordinator import collateral as at_worker
+from keyquorum_gpu_worker.cluster import collateral as at_worker
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from tests.support.fakes.views import for_workers
 from tests.support.jobs.releases import QUORUM

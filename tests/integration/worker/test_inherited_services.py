@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.files.keyfiles import PublicKeys
-from keyquorum.data.small.epochs import SecretEpochs
+from keyquorum.secrets.epochs import SecretEpochs
+from keyquorum.sharing.transfers import TransferMethods
 from keyquorum_coordinator.api.acting import Acting
 from keyquorum_core.changes.owners import CipherValue, ListedService, ServiceValue, Withdrawal, ended, service_topic
 from keyquorum_core.changes.statement import Question
@@ -16,10 +16,10 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.trust.owners import add_owner
-from keyquorum_gpu_worker.coordinator.standing import require_standing
+from keyquorum_gpu_worker.services.lease_confirmation import require_standing
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 from tests.support.bed.cluster import connect, fails, running_cluster
 from tests.support.keys.held_requests import delay
 from tests.support.keys.invented_epochs import WorkerLink

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_gpu_worker import job as one_job
 from keyquorum_gpu_worker import worker as workers
 from keyquorum_gpu_worker.config import load_config
+from keyquorum_gpu_worker.jobs import job as one_job
 from tests.support.fakes.fake_worker_service import FakeCluster
 
 pytestmark = pytest.mark.slow

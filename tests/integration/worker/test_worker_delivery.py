@@ -10,8 +10,8 @@ import pytest
 
 from keyquorum_core.errors import Reason
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.job import Surroundings
-from keyquorum_gpu_worker.job_end import JobEnd
+from keyquorum_gpu_worker.jobs.job import Surroundings
+from keyquorum_gpu_worker.jobs.outcome import JobEnd
 from keyquorum_gpu_worker.lease import boottime
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_runtime.rpc.retry import Backoff
@@ -88,7 +88,7 @@ async def test_a_bundle_and_a_statement_wait_too(cluster: FakeCluster, tmp_path:
 async def test_the_worker_gives_up_when_the_jobs_time_is_over(
     cluster: FakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("keyquorum_gpu_worker.coordinator.transfer.patient", lambda until: Backoff(0.2, until=0.0))
+    monkeypatch.setattr("keyquorum_gpu_worker.cluster.transfer.patient", lambda until: Backoff(0.2, until=0.0))
     job = cluster.submit({"main.py": b""})
     running = asyncio.create_task(Scene(cluster, tmp_path).run(job.id))
     await job.reaches("running")

@@ -30,8 +30,8 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.job import JobLostError, Surroundings
-from keyquorum_gpu_worker.job_end import JobEnd
+from keyquorum_gpu_worker.jobs.job import JobLostError, Surroundings
+from keyquorum_gpu_worker.jobs.outcome import JobEnd
 from keyquorum_gpu_worker.worker import Worker
 from tests.support import forked
 from tests.support.cluster import files_in
@@ -227,7 +227,7 @@ async def test_log_that_is_not_stored_leaves_no_statement(
     def refused(*arguments: object) -> None:
         raise RefusedError(Reason.STORAGE, "the log cannot be stored")
 
-    monkeypatch.setattr("keyquorum_gpu_worker.attempt.execution.seal_log", refused)
+    monkeypatch.setattr("keyquorum_gpu_worker.jobs.attempt.execution.seal_log", refused)
     job = cluster.submit({"main.py": b"print('x')"})
     assert (await do(cluster, tmp_path, scratch, job)).outcome == "refused"
     assert job.statement == b""
@@ -362,7 +362,7 @@ async def test_worker_follows_no_roster_that_its_operators_did_not_sign(
 async def test_full_scratch_folder_gives_the_job_back(
     cluster: FakeCluster, tmp_path: Path, scratch: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+    from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 
     monkeypatch.setattr(ScratchFolder, "free_bytes", lambda self: 9 << 20)  # 8 MiB of it are the job's own
     job = cluster.submit({"main.py": b"", "large": bytes(2 << 20)})
@@ -559,7 +559,7 @@ async def test_attest_shows_what_this_machine_can_give(cluster: FakeCluster, tmp
 
 def test_result_bundle_is_a_tar_that_tar_reads(tmp_path: Path) -> None:
     """The format is an ordinary one: an owner without keyquorum can open a decrypted result."""
-    from keyquorum_gpu_worker.plaintext import seal_output
+    from keyquorum_gpu_worker.jobs.plaintext import seal_output
 
     (tmp_path / "a").write_bytes(b"1")
     sealed, digests = seal_output(bytes(32), {"a": (tmp_path / "a", 1, False)}, b"", io.BytesIO())

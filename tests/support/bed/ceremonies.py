@@ -2,7 +2,7 @@
 
 from contextlib import asynccontextmanager
 
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import name_of

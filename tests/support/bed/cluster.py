@@ -13,9 +13,9 @@ import pytest
 from rich.console import Console
 
 import keyquorum.aio
-from keyquorum.admin.inbox.completion import Completion
-from keyquorum.cli.ui.cluster import view
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum.admin.proposals.completion import Completion
+from keyquorum.admin.status.commands.view import view
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
 from keyquorum_coordinator.config import load_config
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError
@@ -181,5 +181,5 @@ async def awaited_keys(scene, status):
     inbox.view().register.history.return_value = [
         Mock(digest=key.record.roster_digest, custodians=roster.custodians) for key in status.keys if key.record
     ] + [roster]
-    with patch("keyquorum.admin.inbox.completion.status_now", AsyncMock(return_value=status)):
+    with patch("keyquorum.admin.proposals.completion.status_now", AsyncMock(return_value=status)):
         return await asyncio.to_thread(Completion(inbox, []).keys)

@@ -75,5 +75,5 @@ def stated_by(scene, monkeypatch):
         topics = Topic(MEMBERS), Topic("policy"), Topic("policy", "coordinator")
         found = [Document.peek(node.changes.newest(each).content) for each in topics]
     monkeypatch.setattr(
-        "keyquorum.admin.inbox.decisions.newest_changes", lambda *_: {each.slot: each for each in found}
+        "keyquorum.admin.proposals.inbox.newest_changes", lambda *_: {each.slot: each for each in found}
     )

@@ -3,7 +3,7 @@
 import time
 from dataclasses import replace
 
-from keyquorum.admin.inbox.custodians import SLOTS
+from keyquorum.admin.proposals.custodians import SLOTS
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.joining.documents import MEMBERS, Document
 from keyquorum_core.operators.bulletin import sign_bulletin
@@ -73,5 +73,5 @@ def stated(scene, monkeypatch):
     with scene.custodian("ch-1") as node:
         newest = {slot: node.changes.newest(topic) for slot, topic in SLOTS.items()}
         found = {slot: Document.peek(each.content) for slot, each in newest.items() if each}
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: found)
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.newest_changes", lambda *_: found)
     return found

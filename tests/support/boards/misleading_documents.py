@@ -103,11 +103,11 @@ def apply_after_an_outage(scene, monkeypatch, in_ledger):
             raise SystemExit(f"Waiting: {text}")
 
     answers = iter([None])
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.newest_changes", lambda *_: next(answers, in_ledger))
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions.outcomes", outcomes)
-    monkeypatch.setattr("keyquorum.admin.inbox.decisions._ASK_AGAIN_SECONDS", 0)
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.newest_changes", lambda *_: next(answers, in_ledger))
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox.outcomes", outcomes)
+    monkeypatch.setattr("keyquorum.admin.proposals.inbox._ASK_AGAIN_SECONDS", 0)
     monkeypatch.setattr(
-        "keyquorum.admin.inbox.completion.as_operator", lambda *_: Mock(custodians=[], keys=[], verified=False)
+        "keyquorum.admin.proposals.completion.as_operator", lambda *_: Mock(custodians=[], keys=[], verified=False)
     )
     monkeypatch.setattr("keyquorum_runtime.joining.dialogue.wait_for", once)
     return scene.client("olga", "cluster", "apply", scene.root / "cluster.yaml", "--wait")

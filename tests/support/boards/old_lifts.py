@@ -2,8 +2,8 @@
 
 import time
 
-from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.revocations import successor
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.revocations.lists import successor
 from keyquorum_core.revocations import Revocation
 from tests.support.boards.founded import DAY, key_of
 

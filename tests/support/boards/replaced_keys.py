@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.operators.rosters import change_roster
+from keyquorum.admin.rosters.editing import change_roster
 from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
 from tests.support.boards.founded import DAY, OPERATORS, key_of
 

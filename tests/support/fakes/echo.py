@@ -2,7 +2,7 @@
 
 import asyncio
 
-from keyquorum.gateway.http import GatewayResponse
+from keyquorum.addons.gateway.http import GatewayResponse
 
 
 class Echo:

@@ -26,11 +26,11 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies import manager
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.admin.ceremonies import manager
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver
+from keyquorum_coordinator.admin.drills import schedule, store
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_coordinator.custodians.connection import CustodianLink
-from keyquorum_coordinator.drills import schedule, store
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.server import serve
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_runtime.system import logs

@@ -9,8 +9,8 @@ import pytest
 
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.jail import namespaces
-from keyquorum_gpu_worker.jail.scratch import choose_base, remove_tree
+from keyquorum_gpu_worker.sandbox import namespaces
+from keyquorum_gpu_worker.sandbox.scratch import choose_base, remove_tree
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fakes.fake_worker_service import FakeCluster
 
@@ -56,7 +56,7 @@ def folder(tmp_path):
 
 SERVICE = """
 import dataclasses, json, sys
-from keyquorum_gpu_worker.agent.keeper import ConfinedCommand, Folder, start_watchdog
+from keyquorum_gpu_worker.services.watchdog import ConfinedCommand, Folder, start_watchdog
 folder = Folder.private()
 (folder.files / "code").mkdir(parents=True)
 command = ConfinedCommand(["/bin/sh", "-c", sys.argv[1]], {}, str(folder.files), [], [], None, [], True)

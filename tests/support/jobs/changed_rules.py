@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_gpu_worker.jail.scratch import choose_base
+from keyquorum_gpu_worker.sandbox.scratch import choose_base
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.agents import describe
 from tests.support.bed.cluster import connect, next_roster
@@ -19,7 +19,7 @@ from tests.support.keys.invented_epochs import agents_config
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
     monkeypatch.setattr("keyquorum_core.release.answers.Answers.worth_asking_again", lambda self: False)
-    monkeypatch.setattr("keyquorum_gpu_worker.job._RUN_SECONDS", 0)
+    monkeypatch.setattr("keyquorum_gpu_worker.jobs.job._RUN_SECONDS", 0)
 
 
 async def change_rule(scene, count):

@@ -13,10 +13,10 @@ from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.attempt.ranks import meeting
+from keyquorum_gpu_worker.jobs.attempt.ranks import meeting
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 
 JOB = "a" * 26
 JOB_KEY = DerivedKey(bytes(32), b"the owner has this key".ljust(32), b"")

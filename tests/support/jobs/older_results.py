@@ -22,8 +22,8 @@ from keyquorum_core.job.artifact import binding, encrypt_stream
 from keyquorum_core.job.manifest import ArtifactDigest, peek_manifest
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.protocol import ReleaseEntry, make_window, sign_answer, sign_receipts, window_of
-from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
+from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_runtime.rpc.changes import read_question

@@ -13,9 +13,9 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import ReleaseEntry
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.epochs import EpochRules
-from keyquorum_gpu_worker.coordinator.key_release import make_evidence, read_windows
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.epochs import EpochRules
+from keyquorum_gpu_worker.cluster.key_release import make_evidence, read_windows
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.keys import JobKeys

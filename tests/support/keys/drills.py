@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.admin.operators import revocations
-from keyquorum.admin.operators.lineage import Lineage
+from keyquorum.admin.documents.lineage import Lineage
+from keyquorum.admin.revocations import lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.revocations import Revocation
 from tests.support.scenes.drilling import DrillScene, open_drills
@@ -25,4 +25,4 @@ def following(committee, previous, subject, *, lift=False, in_force=None):
     lineage = Lineage(committee.roster.cluster_id, peek_bulletin(in_force) if in_force else before)
     signing = {"now": now, "expires_at": now + 3600, "signers": [committee.operator.identity], "lineage": lineage}
     entry = Revocation("owner", subject, "test", now)
-    return revocations.successor(before, committee.cluster, entry, lift=lift, **signing)[1]
+    return lists.successor(before, committee.cluster, entry, lift=lift, **signing)[1]

@@ -15,7 +15,7 @@ import pytest
 
 import keyquorum
 import keyquorum.aio
-from keyquorum.jobs.reviews.methods import ReviewMethods
+from keyquorum.sharing.reviews.methods import ReviewMethods
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.states import CeremonyKind
@@ -33,8 +33,8 @@ from keyquorum_core.release.key_request import KeyRequest, SignedRequest
 from keyquorum_core.release.protocol import _TERMS, ReleaseEntry, share_info, sign_answer, sign_receipts
 from keyquorum_core.release.slots import SLOT_BYTES, encode_columns
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
+from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import reviews_pb2
 from tests.support.bed import cluster as stated

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.changes import ChangeRecorder as CoordinatorChanges
-from keyquorum_coordinator.ledger.restoring.continuing import continue_log
+from keyquorum_coordinator.ledger.restoring.successor_ledger import continue_log
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
@@ -19,7 +19,7 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.reader import EntryReader
-from keyquorum_custodian.transitions.kept import RetainedChanges
+from keyquorum_custodian.transitions.retained_changes import RetainedChanges
 from tests.support.bed.cluster import next_roster
 from tests.support.ceremonies import Destroy, Make, Rebuild
 from tests.support.scenes.changes import enter, owners_change, show

@@ -7,7 +7,7 @@ import pytest
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.sealing import Sealer, describe
-from keyquorum.jobs.grants.named_data import find_data
+from keyquorum.sharing.grants.named_data import find_data
 from keyquorum_core.changes.owners import DataSetValue
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1.data_store_pb2 import DataSetName, StoredDataSet

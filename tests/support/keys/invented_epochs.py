@@ -24,8 +24,8 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.release.protocol import LeaseTerms, ReleaseEntry, encode_share, share_info, sign_answer
+from keyquorum_gpu_worker.cluster.epochs import confirm, rules_of
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub

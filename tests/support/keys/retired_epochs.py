@@ -6,7 +6,7 @@ import dataclasses
 import io
 
 from keyquorum.data.key_requests import derive
-from keyquorum_coordinator.jobs.stored.leaves import submission_entry
+from keyquorum_coordinator.jobs.stored.ledger_entries import submission_entry
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest as manifests
 from keyquorum_custodian.decide.release.request import FirstEntry

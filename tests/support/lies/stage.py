@@ -27,7 +27,7 @@ from typing import IO, Any
 import typer
 
 import keyquorum
-from keyquorum.admin.renewal import unready
+from keyquorum.admin.rosters.rekeying import unready
 from keyquorum.cli import build, run
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum_coordinator.board.store import Board, create_board
@@ -54,7 +54,7 @@ _STATE = "SELECT 'changes', count(*) FROM changes UNION SELECT state, count(*) F
 _numbers = count()
 _WITHOUT_REPAIRS = """
 import sys, unittest.mock, keyquorum_coordinator.cli
-from keyquorum_coordinator.ceremonies.maintenance import Tending
+from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
 assert Tending._repair
 Tending._repair = unittest.mock.AsyncMock()
 keyquorum_coordinator.cli.app(sys.argv[1:])

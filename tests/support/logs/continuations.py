@@ -13,7 +13,7 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.operators.roster import peek_roster
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from tests.support.bed.committee import found_committee
 from tests.support.scenes.changes import owners_change, signed_statements

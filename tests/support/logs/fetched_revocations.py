@@ -5,7 +5,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
-from keyquorum.admin.operators import revocations
+from keyquorum.admin.revocations import lists
 from keyquorum.cluster.changes import Reading
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
@@ -17,10 +17,10 @@ def fetched(monkeypatch, roster, envelope, earlier=(), mark=""):
     silence = Reading(LedgerStatements(roster, Question("0" * 32, (), (), ""), {}, {}), {})
     stated = Reading(Mock(may_be_upgraded=lambda: bool(mark)), {})
     custodians = Mock(ask=AsyncMock(return_value=silence), read=AsyncMock(return_value=stated))
-    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: custodians)
+    monkeypatch.setattr(lists, "ClusterChanges", lambda *_: custodians)
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=envelope)))
     profile = SimpleNamespace(roster=roster, cluster=roster.cluster, earlier={each.digest: each for each in earlier})
-    return asyncio.run(revocations.fetch(connection, profile))
+    return asyncio.run(lists.fetch(connection, profile))
 
 
 def successor_of(roster):

@@ -11,8 +11,8 @@ from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
 from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.encoding.jcs import dumps
-from keyquorum_core.encoding.members import write_members
-from keyquorum_core.leaves.types import ChangeEntry
+from keyquorum_core.encoding.record_fields import write_members
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse

@@ -9,14 +9,14 @@ import pytest
 
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.contents import ChangeContents
-from keyquorum_coordinator.ledger.restoring import continuing
+from keyquorum_coordinator.ledger.restoring import successor_ledger
 from keyquorum_coordinator.ledger.restoring.lost_log import enter_lost_changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from tests.support.bed.cluster import next_roster
 from tests.support.logs.continuations import last
 from tests.support.scenes.transitions import continue_log, knowing_decided, serving, vouch
@@ -63,7 +63,7 @@ async def go_on(scene, before=lambda: None, **how):
     await scene.running.stop()
     before()
     jobs = Database(make_engine(config.database_url))
-    made = continuing.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
+    made = successor_ledger.continue_log(config, jobs, now=int(scene.committee.clock()), anyway=True, **how)
     jobs.close()
     scene.running.config = load_config(config.directory)
     await next_roster(scene, log_key=made.keys)

@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.changes import Reading
-from keyquorum.data.listing import revocation_report
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.data.ledger_changes import revocation_report
+from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue
 from keyquorum_core.changes.rules import name_of

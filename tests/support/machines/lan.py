@@ -25,8 +25,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 from typing import Any, TypeVar
 
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.network.settings import ADDRESS_VARIABLE
+from keyquorum_gpu_worker.jobs.network.settings import ADDRESS_VARIABLE
+from keyquorum_gpu_worker.sandbox import kernel
 
 T = TypeVar("T")
 _PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"

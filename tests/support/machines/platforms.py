@@ -19,11 +19,11 @@ from typing import Any
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.environment.checks import check_installers, check_sandbox
-from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user
+from keyquorum_gpu_worker.jobs.environment.checks import check_installers, check_sandbox
+from keyquorum_gpu_worker.sandbox import kernel
+from keyquorum_gpu_worker.sandbox.runner import run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
 
 _USER = ("bwrap", "--dev-bind", "/", "/", "--unshare-user", "--uid", "65532")
 PLATFORMS = {

@@ -13,10 +13,10 @@ from lan import Namespace
 from ranks_on_lan import Rank, connect, run_all
 
 from keyquorum_core.errors import UnavailableError
-from keyquorum_core.job.basics import MAX_NODES
+from keyquorum_core.job.shared_fields import MAX_NODES
 from keyquorum_gpu_worker.guest.programs import BUSYBOX
-from keyquorum_gpu_worker.network.private import Network, NetworkPeer
-from keyquorum_gpu_worker.network.settings import NetworkSettings
+from keyquorum_gpu_worker.jobs.network.private import Network, NetworkPeer
+from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
 
 IPV4, IPV6 = ("192.0.2.1", "192.0.2.2"), ("2001:db8::1", "2001:db8::2")
 JOB = """

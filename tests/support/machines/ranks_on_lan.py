@@ -18,11 +18,11 @@ from typing import Any
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user
-from keyquorum_gpu_worker.network.private import Network, NetworkPeer
-from keyquorum_gpu_worker.network.settings import NetworkSettings
+from keyquorum_gpu_worker.jobs.network.private import Network, NetworkPeer
+from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
+from keyquorum_gpu_worker.sandbox.runner import run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
 
 
 class Rank:

@@ -10,7 +10,7 @@ import httpx
 import pytest
 from playwright.async_api import async_playwright, expect
 
-from keyquorum.console.app import serving
+from keyquorum.addons.console.app import serving
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 needs_chromium = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 
 import httpx
 
-from keyquorum.gateway.callers import add_caller
-from keyquorum.gateway.config import ACTIONS
+from keyquorum.addons.gateway.callers import add_caller
+from keyquorum.addons.gateway.config import ACTIONS
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import program
 from tests.support import forked

@@ -4,7 +4,7 @@ from contextlib import closing
 
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log, verify_log
-from keyquorum_core.leaves.types import ResultOfRanks, parse_ledger_entry
+from keyquorum_core.entries.types import ResultOfRanks, parse_ledger_entry
 from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.cluster import eventually
 

@@ -8,10 +8,10 @@ from threading import Thread
 from urllib.parse import parse_qs, urlsplit
 
 import keyquorum
-from keyquorum.admin.operators.bulletins import make
-from keyquorum.admin.operators.lineage import Lineage
+from keyquorum.admin.documents.bulletins import make
+from keyquorum.admin.documents.lineage import Lineage
 from keyquorum.cluster.profile import load_profile
-from keyquorum.jobs.teams.workload_profile import write_profile
+from keyquorum.sharing.teams.workload_profile import write_profile
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.cluster import Cluster

@@ -6,7 +6,7 @@ import io
 
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from keyquorum.data.age.plugin import AgeConversation
+from keyquorum.secrets.age.plugin import AgeConversation
 from keyquorum_core.derivation import hkdf_sha256
 
 FILE_KEY = bytes(range(16))

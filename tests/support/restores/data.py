@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.operators.revocations import successor
+from keyquorum.admin.revocations.lists import successor
 from keyquorum_coordinator.data import catalogue
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.statement import TopicState

@@ -15,7 +15,7 @@ from sqlalchemy import update
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.ledger.setup import open_log
-from keyquorum_coordinator.ledger.stores.leaf_store import LedgerEntryRow
+from keyquorum_coordinator.ledger.stores.entry_store import LedgerEntryRow
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.manifest import job_id, payload, sign_manifest

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 
-from keyquorum_core.backup.testimony import RecoveryStatement as Said
-from keyquorum_core.backup.testimony import sign_testimony
+from keyquorum_core.backup.recovery_statements import RecoveryStatement as Said
+from keyquorum_core.backup.recovery_statements import sign_testimony
 from tests.support import ceremonies
 from tests.support.ceremonies import Make
 from tests.support.scenes import transitions

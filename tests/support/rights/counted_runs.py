@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.leaves.types import Run
+from keyquorum_core.entries.types import Run
 from keyquorum_core.ledger.proofs import reader_of
 from keyquorum_core.ledger.segments import cut_segment
 from keyquorum_core.release.protocol import ReleaseEntry

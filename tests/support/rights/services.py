@@ -17,7 +17,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_gpu_worker.coordinator.standing import require_standing
+from keyquorum_gpu_worker.services.lease_confirmation import require_standing
 from tests.support.agents import describe
 from tests.support.bed.cluster import fails
 from tests.support.keys.invented_epochs import WorkerLink

@@ -6,15 +6,15 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.transfers import TransferMethods
 from keyquorum.data.store import Store
-from keyquorum.jobs.services.listing import ServiceListing
+from keyquorum.services.ledger_changes import ServiceListing
+from keyquorum.sharing.transfers import TransferMethods
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation, LedgerStatements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import RefusedError
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.scenes.changes import ask, enter, signed_statements
 from tests.support.scenes.transfers import Scene
 

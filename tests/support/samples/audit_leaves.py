@@ -7,7 +7,7 @@ import hashlib
 import random
 from typing import Any
 
-from keyquorum_core.leaves.types import (
+from keyquorum_core.entries.types import (
     NOTHING,
     AlarmEntry,
     Ceremony,

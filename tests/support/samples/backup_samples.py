@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from keyquorum_core.backup.file import BackedEpoch, BackupOpening, BackupStatement
-from keyquorum_core.backup.testimony import CustodianKnowledge, KnownEpoch, RecoveryStatement
+from keyquorum_core.backup.recovery_statements import CustodianKnowledge, KnownEpoch, RecoveryStatement
 
 __all__ = ["OPENING", "STATEMENT", "TESTIMONY"]
 

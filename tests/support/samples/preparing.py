@@ -13,10 +13,10 @@ import pyarrow.csv as pacsv
 import pyarrow.ipc as ipc
 import pyarrow.parquet as pq
 
+from keyquorum.addons.prepare.budget import PrivacyLedger
+from keyquorum.addons.prepare.pipeline import parse_pipeline
+from keyquorum.addons.prepare.running import PreparedData, PrepareKeys, run
 from keyquorum.data.formats.mapping_header import MappingHeader
-from keyquorum.prepare.budget import PrivacyLedger
-from keyquorum.prepare.pipeline import parse_pipeline
-from keyquorum.prepare.running import PreparedData, PrepareKeys, run
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity

@@ -11,8 +11,8 @@ import pennylane as qml
 import scipy
 import torch
 
-from keyquorum.calls.values import read_value
-from keyquorum.calls.writer import ValuePickler
+from keyquorum.jobs.executor.values import read_value
+from keyquorum.jobs.executor.writer import ValuePickler
 
 
 def returned(value):

@@ -2,7 +2,7 @@
 
 import secrets
 
-from keyquorum_core.changes import decided
+from keyquorum_core.changes import commit_declarations
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
@@ -23,7 +23,7 @@ def let_ledger_decide(committee):
     committee.open_all()
     show(committee)
     offers = (each for node in committee.nodes.values() for offer in node.changes.offers for each in offer())
-    enter(committee, *(each for each in offers if name_of(each).topic.kind == decided.KIND))
+    enter(committee, *(each for each in offers if name_of(each).topic.kind == commit_declarations.KIND))
 
 
 def show(committee, names=None, cosigners=None, log=None):

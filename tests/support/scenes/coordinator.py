@@ -29,6 +29,7 @@ from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, new_ceremony_id
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, peek_payload, sign
+from keyquorum_core.entries.types import NO_POLICY, JobSubmitted
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import (
     ArtifactDigest,
@@ -42,7 +43,6 @@ from keyquorum_core.job.manifest import (
     sign_manifest,
     sign_result,
 )
-from keyquorum_core.leaves.types import NO_POLICY, JobSubmitted
 from keyquorum_core.operators.roster import Roster, sign_roster
 from keyquorum_core.release.protocol import WINDOW_TYPE, WindowStatement
 from keyquorum_protos.v1 import coordinator_pb2 as pb

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
-from keyquorum_coordinator.drills.engine import DrillEngine, TimelineEvent
-from keyquorum_coordinator.drills.identity import DRILL_PUBLIC, load_drill_key
-from keyquorum_coordinator.drills.rehearsal import Order
+from keyquorum_coordinator.admin.drills.engine import DrillEngine, TimelineEvent
+from keyquorum_coordinator.admin.drills.identity import DRILL_PUBLIC, load_drill_key
+from keyquorum_coordinator.admin.drills.rehearsal import Order
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic

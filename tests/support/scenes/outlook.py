@@ -6,12 +6,12 @@ import secrets
 from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
+from keyquorum.admin.status.custodian_statements import StatusStatements
 from keyquorum.admin.status.keys import KeysStatus
-from keyquorum.admin.status.prospects import judge
-from keyquorum.admin.status.stated import StatusStatements
+from keyquorum.admin.status.readiness import judge
 from keyquorum.data.key_requests import make_request
 from keyquorum.data.sealed.sealing import describe
-from keyquorum_coordinator.jobs.stored.leaves import submission_entry
+from keyquorum_coordinator.jobs.stored.ledger_entries import submission_entry
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.statement import Question
@@ -21,23 +21,23 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.entries.types import NO_POLICY, Run
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service, revocation_id
-from keyquorum_core.leaves.types import NO_POLICY, Run
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_custodian.decide.release.request import FirstEntry
+from keyquorum_custodian.dry_runs.verdicts import VerdictCache
 from keyquorum_custodian.offload import on_the_spot
-from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_custodian.server.calls.advice import AdviceService
 from keyquorum_custodian.server.calls.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_local.layout import SERVICES
 from keyquorum_protos.v1 import coordinator_pb2, outlook_pb2
-from keyquorum_runtime.outlook.prospects import DryRuns
+from keyquorum_runtime.readiness.verdicts import DryRuns
 from keyquorum_runtime.rpc.changes import question_message
 from tests.support import policies
 from tests.support.bed.clock import Clock

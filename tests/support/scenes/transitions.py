@@ -7,8 +7,8 @@ import dataclasses
 
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.entries.successor_ledger import continue_from
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import sign_roster

@@ -8,9 +8,9 @@ from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.evidence import WindowNonce
 from keyquorum_core.attestation.identities import identities_in
 from keyquorum_core.attestation.inventory import Inventory
-from keyquorum_core.attestation.naming import UnverifiedEvidence, claims_development
 from keyquorum_core.attestation.reference import ReferenceValues
 from keyquorum_core.attestation.registers import registers_of
+from keyquorum_core.attestation.unverified_hardware import UnverifiedEvidence, claims_development
 from keyquorum_core.collateral.bundle import CollateralBundle
 from keyquorum_core.collateral.objections import check_against
 from keyquorum_core.errors import RefusedError

@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.binding import gpu_digest
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, WindowNonce
-from keyquorum_core.attestation.naming import UnverifiedEvidence, claims_development
+from keyquorum_core.attestation.unverified_hardware import UnverifiedEvidence, claims_development
 from keyquorum_core.release.protocol import WINDOW_SECONDS, challenge
 from keyquorum_gpu_worker.evidence import Binding
 from tests.support import vendor

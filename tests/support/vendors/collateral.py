@@ -6,9 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.collateral.folder import CollateralFolder
-from keyquorum.admin.collateral.refresh import RefreshRound
-from keyquorum.admin.collateral.web import Web
+from keyquorum.addons.collateral.folder import CollateralFolder
+from keyquorum.addons.collateral.refresh import RefreshRound
+from keyquorum.addons.collateral.web import Web
 from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.inventory import Inventory

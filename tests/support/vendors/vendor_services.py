@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from cryptography.x509 import ocsp
 
-from keyquorum.admin.collateral.folder import ADDRESSES
+from keyquorum.addons.collateral.folder import ADDRESSES
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.vendors import intel_vendor, nvidia

@@ -5,8 +5,8 @@ from unittest.mock import create_autospec
 import pytest
 
 from keyquorum_coordinator.api.acting import Acting
-from keyquorum_coordinator.api.delegates import DelegateAccess
-from keyquorum_coordinator.ledger.heirs import NameHolders
+from keyquorum_coordinator.sharing.delegates import DelegateAccess
+from keyquorum_coordinator.sharing.transfers import NameHolders
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.workloads import WORKLOAD
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer

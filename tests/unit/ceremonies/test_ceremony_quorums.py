@@ -25,7 +25,7 @@ from keyquorum_core.ceremony.parts import co_holders, shared_indices
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.rebuild import choose
 from keyquorum_core.ceremony.states import CeremonyKind
-from keyquorum_core.deciding import is_commit_quorum
+from keyquorum_core.commit_quorums import is_commit_quorum
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.quorum import Quorum
 from tests.support.samples.quorums import quorums

@@ -7,7 +7,7 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.epochs import erasure_of
-from keyquorum_core.leaves.types import ChangeEntry
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from tests.support.logs.vectors import Ledger
 from tests.support.samples.signed_vectors import load

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.calls import relay, serving
-from keyquorum.calls.frames import FrameExchange, JobProcessState
-from keyquorum.calls.snapshots import SampleWarning
+from keyquorum.jobs.executor import relay, serving
+from keyquorum.jobs.executor.frames import FrameExchange, JobProcessState
+from keyquorum.jobs.executor.snapshots import SampleWarning
 from keyquorum_core.errors import MalformedError
 
 

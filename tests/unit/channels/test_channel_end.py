@@ -8,7 +8,7 @@ import pytest
 from keyquorum_core.channel import Hello, answer_hello
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_gpu_worker.coordinator import channels
+from keyquorum_gpu_worker.cluster import channels
 from keyquorum_runtime.caller.channel import Channel
 
 

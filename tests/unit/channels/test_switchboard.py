@@ -2,7 +2,7 @@
 
 import asyncio
 
-from keyquorum_coordinator.api.channels.switchboard import Switchboard
+from keyquorum_coordinator.jobs.channels.switchboard import Switchboard
 from keyquorum_runtime.waiting import end_tasks
 
 

@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 
 from keyquorum import aio
-from keyquorum.admin.operators.drill_page import render
-from keyquorum.admin.operators.drills import find_in_ledger
+from keyquorum.admin.drills.drill_page import render
+from keyquorum.admin.drills.running import find_in_ledger
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.drill_report import FULL, KINDS, DrillOutcome, DrillReport, Moment
+from keyquorum_core.entries.types import DrillEntry as DrillLeaf
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.types import DrillEntry as DrillLeaf
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.revocations import Revocations
 from tests.support.client_world import CLUSTER, PASSPHRASE, the_world

@@ -8,9 +8,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.operators.revocations import HeldRevocations, successor
-from keyquorum.admin.operators.rosters import change_roster
-from keyquorum.admin.renewal import missing_signatures, new_since, next_roster, open_change, remaining, signers_of
+from keyquorum.admin.revocations.lists import HeldRevocations, successor
+from keyquorum.admin.rosters.editing import change_roster
+from keyquorum.admin.rosters.rekeying import (
+    missing_signatures,
+    new_since,
+    next_roster,
+    open_change,
+    remaining,
+    signers_of,
+)
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason

@@ -12,13 +12,13 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.admin.inbox.planning import _issuer
+from keyquorum.admin.proposals.planning import _issuer
 from keyquorum.cluster.changes import Reading
 from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum.cluster.workloads.sources import fetch_token
 from keyquorum.cluster.workloads.workload import WorkloadIdentity
-from keyquorum_coordinator.api.delegates import _NEEDS, DelegateAccess
+from keyquorum_coordinator.sharing.delegates import _NEEDS, DelegateAccess
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
 from keyquorum_core.changes.statement import LedgerStatement, Question

@@ -3,8 +3,8 @@
 import os
 import time
 
-from keyquorum.cluster.files import marks
-from keyquorum.cluster.files.marks import VerifiedFact
+from keyquorum.cluster.files import verified_facts
+from keyquorum.cluster.files.verified_facts import VerifiedFact
 
 
 def test_a_mark_stands_for_one_fact_under_the_same_rules(tmp_path, monkeypatch):
@@ -12,7 +12,7 @@ def test_a_mark_stands_for_one_fact_under_the_same_rules(tmp_path, monkeypatch):
     VerifiedFact(tmp_path, b"a", b"b").set()
     assert VerifiedFact(tmp_path, b"a", b"b").is_set()
     assert not VerifiedFact(tmp_path, b"ab").is_set()
-    monkeypatch.setattr(marks, "_RULES", b"9")
+    monkeypatch.setattr(verified_facts, "_RULES", b"9")
     assert not VerifiedFact(tmp_path, b"a", b"b").is_set()
 
 
@@ -36,7 +36,7 @@ def test_marks_that_another_user_could_have_made_do_not_count(tmp_path, monkeypa
 
 
 def test_marks_do_not_pile_up_and_need_no_writable_folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(marks, "_MOST", 10)
+    monkeypatch.setattr(verified_facts, "_MOST", 10)
     made = [VerifiedFact(tmp_path, b"%d" % number) for number in range(5000)]
     last = next(each for each in made[20:] if each._file.name.startswith("00"))
     for each in (*made[:20], last):

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 import keyquorum
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from keyquorum.admin.audit import charts
-from keyquorum.admin.audit.facts import AuditFacts
-from keyquorum.admin.audit.summary import NOT_LOGGED, summarise
+from keyquorum.addons.audit import charts
+from keyquorum.addons.audit.commands.options import moment
+from keyquorum.addons.audit.facts import AuditFacts
+from keyquorum.addons.audit.summary import NOT_LOGGED, summarise
 from keyquorum.cli import run
-from keyquorum.cli.ui.auditor import moment
-from keyquorum_core.leaves.types import JobDenied, JobSubmitted, parse_ledger_entry
+from keyquorum_core.entries.types import JobDenied, JobSubmitted, parse_ledger_entry
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.protocol import ReleaseEntry

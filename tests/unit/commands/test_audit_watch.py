@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from keyquorum.admin.audit.events import MonitorEvent
-from keyquorum.admin.audit.watch import Monitor, Watching
-from keyquorum.admin.audit.watch_state import WatchState
+from keyquorum.addons.audit.events import MonitorEvent
+from keyquorum.addons.audit.watch import Monitor, Watching
+from keyquorum.addons.audit.watch_state import WatchState
 from keyquorum.cli import run
 from keyquorum.cluster.ledger.source import DirectorySource
+from keyquorum_core.entries.successor_ledger import continue_from
+from keyquorum_core.entries.types import AlarmEntry
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import AlarmEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.release.protocol import ReleaseEntry
 from tests.support.scenes.auditing import Desk, desk

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum.cli import run
-from keyquorum_core.leaves.continuation import continue_from
+from keyquorum_core.entries.successor_ledger import continue_from
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from keyquorum.admin.operators.bulletins import KINDS, kind_named
+from keyquorum.admin.documents.bulletins import KINDS, kind_named
 from keyquorum.cli import run
 from keyquorum_core.changes.transfers import OwnerTransfer
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.encoding.members import write_members
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin

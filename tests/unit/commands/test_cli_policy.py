@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.admin.operators.policies import SETS, compile_set, load_controls, load_source, set_scenarios
+from keyquorum.admin.policies.sources import SETS, compile_set, load_controls, load_source, set_scenarios
 from keyquorum.cli import run
 from keyquorum_core.offline.policy.analyze import classifications_of, dead_policies, unreleasable
 from keyquorum_core.offline.policy.scenarios import Scenario

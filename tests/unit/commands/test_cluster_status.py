@@ -18,11 +18,11 @@ from rich.console import Console
 
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.admin.status.verified import VerifiedEpochs
+from keyquorum.admin.status.commands.status import Look
+from keyquorum.admin.status.commands.view import away, view
+from keyquorum.admin.status.verified_epochs import VerifiedEpochs
 from keyquorum.aio import AsyncClient
 from keyquorum.cli import run
-from keyquorum.cli.operators.cluster import Look
-from keyquorum.cli.ui.cluster import away, view
 from keyquorum.sync import Client, connect
 from keyquorum_core.ceremony.plan import PLAN_TYPE
 from keyquorum_core.crypto.signing import sign_many
@@ -30,7 +30,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
 from keyquorum_protos.v1 import drills_pb2
-from keyquorum_runtime.outlook.findings import Finding
+from keyquorum_runtime.readiness.findings import Finding
 from keyquorum_runtime.rpc.errors import to_status
 from tests.support.client_world import World, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving

@@ -12,8 +12,9 @@ import typer
 from typer.testing import CliRunner
 
 import keyquorum_custodian.cli
-from keyquorum.admin.operators.dependents import Dependent
-from keyquorum.cli.operators import inbox, key
+from keyquorum.admin.keys.commands import key
+from keyquorum.admin.keys.dependents import Dependent
+from keyquorum.admin.proposals.commands import inbox
 from keyquorum.cli.ui import output
 from keyquorum.cluster.files.profiles import default_profile, find_profile
 from keyquorum_core.changes.agreement import HELD_BACK, ChangeOutcome, Confirmation
@@ -40,13 +41,13 @@ def test_any_command_writes_the_profile_of_an_admitted_member(monkeypatch, tmp_p
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     default_profile().parent.mkdir()
     default_profile().with_name("joining.db").touch()
-    monkeypatch.setattr("keyquorum.admin.inbox.joining.catch_up", lambda _: None)
+    monkeypatch.setattr("keyquorum.admin.proposals.joining.catch_up", lambda _: None)
     with pytest.raises(typer.BadParameter, match="keyquorum sign"):
         output.needs_profile(None)
     with pytest.raises(KeyquorumError) as caught:
         find_profile("")
     assert "keyquorum sign" in caught.value.next_step
-    monkeypatch.setattr("keyquorum.admin.inbox.joining.catch_up", Path.touch)
+    monkeypatch.setattr("keyquorum.admin.proposals.joining.catch_up", Path.touch)
     assert output.needs_profile(None) == default_profile()
 
 

@@ -18,7 +18,7 @@ from keyquorum_runtime.terminal.commands import Command, HelpSection, Program
 
 HEAVY = (
     *("pydantic", "rich", "yaml", "packaging", "h11", "numpy", "cedarpy", "lxml", "structlog"),
-    *("keyquorum.jobs", "keyquorum.admin.inbox", "keyquorum.admin.operators", "keyquorum.admin.methods"),
+    *("keyquorum.jobs", "keyquorum.admin.proposals", "keyquorum.admin.operators", "keyquorum.admin.methods"),
     *("keyquorum_core.attestation", "keyquorum_core.policy", "keyquorum_core.offline", "keyquorum_runtime.joining"),
 )
 LOADED = """
@@ -66,8 +66,8 @@ def test_the_modules_of_quick_commands_load_nothing_heavy(modules, unused):
 
 @pytest.mark.slow
 def test_a_member_follows_the_board_without_loading_the_inbox():
-    script = "import sys, json, keyquorum.admin.inbox.joining; print(json.dumps(list(sys.modules)))"
-    unused = ("keyquorum.admin.inbox.decisions", "keyquorum.jobs", "keyquorum_core.policy", "yaml")
+    script = "import sys, json, keyquorum.admin.proposals.joining; print(json.dumps(list(sys.modules)))"
+    unused = ("keyquorum.admin.proposals.inbox", "keyquorum.jobs", "keyquorum_core.policy", "yaml")
     assert among(json.loads(subprocess.check_output([sys.executable, "-c", script])), unused) == []
 
 

@@ -19,7 +19,7 @@ import pytest
 
 from keyquorum.cli import run
 from keyquorum.cli.ui import output
-from keyquorum.cluster.files.keeper import calls, process, wire
+from keyquorum.cluster.files.key_agent import calls, process, wire
 from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum_core.crypto.hpke import RecipientKey, Suite, seal
 from keyquorum_core.crypto.keywrap import LoadedKeys, save_keys

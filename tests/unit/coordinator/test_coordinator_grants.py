@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 
 from keyquorum_coordinator.data import catalogue
-from keyquorum_coordinator.jobs.releasing.grants import Grants
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.sharing.grants import Grants
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason, RefusedError, StateError

@@ -2,8 +2,8 @@
 
 import pytest
 
-from keyquorum_coordinator.jobs.releasing.runs import decide_runs
-from keyquorum_core.leaves.types import Run
+from keyquorum_coordinator.sharing.grant_runs import decide_runs
+from keyquorum_core.entries.types import Run
 
 RUN = Run(grant_id="1" * 32, job_id="a" * 26, recipient_sha256="2" * 64, time=1_800_000_000)
 

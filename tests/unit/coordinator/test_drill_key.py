@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from keyquorum_coordinator.admin.drills.identity import DRILL_KEY, DRILL_PUBLIC, create_drill_key, load_drill_key
 from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.cli.init import initialise
 from keyquorum_coordinator.config import CoordinatorConfig
-from keyquorum_coordinator.drills.identity import DRILL_KEY, DRILL_PUBLIC, create_drill_key, load_drill_key
 from keyquorum_core.errors import KeyquorumError, Reason
 
 

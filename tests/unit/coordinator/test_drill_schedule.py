@@ -9,11 +9,11 @@ from collections.abc import AsyncGenerator, Mapping
 
 import pytest
 
+from keyquorum_coordinator.admin.drills import schedule as scheduling
+from keyquorum_coordinator.admin.drills.rehearsal import Order
+from keyquorum_coordinator.admin.drills.schedule import Schedule, due
+from keyquorum_coordinator.admin.drills.store import KindRecord
 from keyquorum_coordinator.config import DrillSettings
-from keyquorum_coordinator.drills import schedule as scheduling
-from keyquorum_coordinator.drills.rehearsal import Order
-from keyquorum_coordinator.drills.schedule import Schedule, due
-from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_coordinator.metrics import CoordinatorMetrics
 from keyquorum_core.drill_report import FULL, KINDS
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError

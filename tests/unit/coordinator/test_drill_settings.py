@@ -7,9 +7,9 @@ from types import MappingProxyType
 
 import pytest
 
+from keyquorum_coordinator.admin.drills.defences import check_documents
 from keyquorum_coordinator.cli.init import initialise
 from keyquorum_coordinator.config import CoordinatorConfig, DrillSettings, load_config
-from keyquorum_coordinator.drills.defences import check_documents
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.revocations import NOTHING, Revocation, Revocations
 

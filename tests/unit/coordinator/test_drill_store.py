@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.drills import store
-from keyquorum_coordinator.drills.rehearsal import Order
+from keyquorum_coordinator.admin.drills import store
+from keyquorum_coordinator.admin.drills.rehearsal import Order
 from keyquorum_coordinator.storage.database import Database, OutboxRow
 from keyquorum_core.drill_report import DrillCheck, DrillOutcome, DrillPart, DrillReport, Moment
 from keyquorum_core.errors import Reason, StateError

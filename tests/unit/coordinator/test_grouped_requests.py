@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum_coordinator.api.services import _answer_events
+from keyquorum_coordinator.api.handlers import _answer_events
 from keyquorum_coordinator.custodians import fanout as fanouts
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release, Rest
 from keyquorum_coordinator.custodians.release_stream import MAX_GROUP, framed

@@ -221,7 +221,7 @@ async def test_a_report_that_says_nothing_new_is_not_written_down(held: JobStore
 async def test_a_talkative_worker_fills_no_table_and_still_finishes(
     held: JobStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("keyquorum_coordinator.jobs.stored.moves.MAX_EVENTS_PER_ATTEMPT", 10)
+    monkeypatch.setattr("keyquorum_coordinator.jobs.stored.row_updates.MAX_EVENTS_PER_ATTEMPT", 10)
     for number in range(30):
         assert await held.report(JOB, "w1", "running", f"step {number}")
     assert len(await held.events(JOB, 0)) == 10

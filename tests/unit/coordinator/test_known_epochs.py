@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from keyquorum_coordinator.keys.epochs import KnownEpochs
+from keyquorum_coordinator.admin.keys.epochs import KnownEpochs
 from keyquorum_coordinator.storage.database import Database, KeyRow
 from tests.support.direct import open_database
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from keyquorum_coordinator.api import services as api
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
-from keyquorum_coordinator.drills import store as drill_store
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.drills import store as drill_store
+from keyquorum_coordinator.api import handlers as api
 from keyquorum_coordinator.storage.database import CeremonyRow, DrillRow, KeyRow
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.operator import quarantine

@@ -4,9 +4,9 @@ import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs import places
+from keyquorum_coordinator.services import agents
+from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
 from keyquorum_coordinator.storage.database import Base
-from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
 from keyquorum_core.errors import RefusedError
 
 ID, LEASE = "0" * 26, 600
@@ -27,14 +27,14 @@ class Service:
             return work(session)
 
     def start(self, agent, now, *, reports=True, listening=True):
-        self.write(lambda session: places.take_place(ID, agent, now, session, reports=reports, listening=listening))
-        self.write(lambda session: places.leased(ID, agent, now + LEASE, session))
+        self.write(lambda session: agents.take_place(ID, agent, now, session, reports=reports, listening=listening))
+        self.write(lambda session: agents.leased(ID, agent, now + LEASE, session))
 
     def must_ask_again(self, agent, now):
-        return self.write(lambda session: places.stay(ID, agent, now, session)).ask_again
+        return self.write(lambda session: agents.stay(ID, agent, now, session)).ask_again
 
     def shown(self, now):
-        return self.write(lambda session: places.describe(session.get_one(ServiceRow, ID), now, session))
+        return self.write(lambda session: agents.describe(session.get_one(ServiceRow, ID), now, session))
 
     def set(self, name, value):
         self.write(lambda session: setattr(session.get_one(ServiceRow, ID), name, value))
@@ -86,7 +86,7 @@ def test_silence_counts_only_if_a_report_could_have_been_heard(service, reports,
 
 def test_reports_neither_make_a_place_nor_outlast_the_lease(service):
     assert service.must_ask_again("w/stranger", 100)
-    service.write(lambda session: places.take_place(ID, "w/stranger", 100, session, reports=True))
+    service.write(lambda session: agents.take_place(ID, "w/stranger", 100, session, reports=True))
     assert service.must_ask_again("w/stranger", 129)  # no quorum has answered it
     service.start("w/one", 131)
     service.must_ask_again("w/one", 131 + LEASE)
@@ -102,16 +102,16 @@ def test_an_agent_hears_at_once_that_it_should_not_run(service, name, value):
 
 
 def test_the_cause_of_a_stop_is_short_and_printable(service):
-    service.write(lambda session: places.leave(ID, "w/one", session, why="\x1b[2J" + "x" * 5000, now=100))
+    service.write(lambda session: agents.leave(ID, "w/one", session, why="\x1b[2J" + "x" * 5000, now=100))
     assert service.shown(101).stopped == "w/one: [2J" + "x" * 989
 
 
 def test_an_agent_counts_as_starting_until_it_has_started_or_falls_silent(service):
     def is_starting(now):
-        return service.write(lambda session: places.is_starting(ID, now, session))
+        return service.write(lambda session: agents.is_starting(ID, now, session))
 
     service.start("gpu-1/a", 100)
-    service.write(lambda session: places.stay(ID, "gpu-1/a", 101, session, starting=True))
+    service.write(lambda session: agents.stay(ID, "gpu-1/a", 101, session, starting=True))
     assert (service.shown(102).running, service.shown(102).starting) == (["gpu-1/a"], ["gpu-1/a"])
     assert (is_starting(102), is_starting(200)) == (True, False)
     service.must_ask_again("gpu-1/a", 103)

@@ -4,7 +4,7 @@ import pytest
 from sqlalchemy import delete, text
 
 from keyquorum_coordinator.storage.database import StaleRow
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_coordinator.storage.rows import by_key, copies
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.direct import open_database

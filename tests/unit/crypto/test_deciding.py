@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum_core.deciding import decisions, is_commit_quorum, meets_commit_quorums
+from keyquorum_core.commit_quorums import decisions, is_commit_quorum, meets_commit_quorums
 from keyquorum_core.quorum import Quorum
 from tests.support.samples.quorums import committee, quorums, subsets
 

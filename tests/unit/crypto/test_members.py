@@ -9,7 +9,7 @@ from typing import Annotated, Any, ClassVar
 import pytest
 
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import (
+from keyquorum_core.encoding.record_fields import (
     Bool,
     JsonRecord,
     KeyId,

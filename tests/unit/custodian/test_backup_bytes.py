@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from keyquorum_core.backup import file, testimony
+from keyquorum_core.backup import file
+from keyquorum_core.backup import recovery_statements as testimony
 from keyquorum_core.backup.file import BackedEpoch, BackupOpening, BackupStatement
 from keyquorum_core.errors import KeyquorumError, MalformedError
 from keyquorum_custodian.keystore.restore_state import RestoreRecord

@@ -15,12 +15,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum_core.backup import testimony, testimony_checks
+from keyquorum_core.backup import recovery_statement_checks
+from keyquorum_core.backup import recovery_statements as testimony
 from keyquorum_core.backup.file import BackupOpening, BackupReader, BackupStatement, open_statement
 from keyquorum_core.backup.records import BackupBodyRecord, read_records, unpack_seeds
+from keyquorum_core.commit_quorums import meets_commit_quorums
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.deciding import meets_commit_quorums
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import Roster
@@ -206,12 +207,14 @@ def roster(committee: dict[str, FakeCustodian]) -> Roster:
 ATTACKER = Identity.generate()
 
 
-def judged(vector: Mapping[str, Any], committee: dict[str, FakeCustodian], roster: Roster) -> testimony_checks.Proof:
+def judged(
+    vector: Mapping[str, Any], committee: dict[str, FakeCustodian], roster: Roster
+) -> recovery_statement_checks.Proof:
     def signed(by: str, version: int, payload: str) -> bytes:
         said = (testimony.RecoveryStatement.parse if version == 1 else second)(payload.encode())
         return testimony.sign_testimony(said, committee[by].identity if by in committee else ATTACKER)
 
-    return testimony_checks.judge(
+    return recovery_statement_checks.judge(
         [signed(each["by"], each["version"], each["payload"]) for each in vector["given"]],
         subject=TESTIMONY["subject"],
         nonce=bytes.fromhex(TESTIMONY["nonce"]),

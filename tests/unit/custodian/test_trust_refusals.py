@@ -14,7 +14,7 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.recovery import WAITING_SECONDS
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.decide.owners.members import require_member
-from keyquorum_custodian.transitions.requests import AdminRequests
+from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_custodian.trust import owners
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.owners import Owners, add_owner

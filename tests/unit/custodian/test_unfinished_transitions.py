@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes import decided
+from keyquorum_core.changes import commit_declarations
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.ledger.log_keys import LogSigner
@@ -34,7 +34,7 @@ def test_a_custodian_confirms_a_roster_only_in_the_log_that_it_names(committee, 
     vouch(committee)
     assert "ch-1" in knowing_decided(committee, envelope)
     offered = [name_of(each).topic.kind for offer in committee.nodes["ch-1"].changes.offers for each in offer()]
-    assert (decided.KIND in offered) is same_log
+    assert (commit_declarations.KIND in offered) is same_log
 
 
 def test_a_custodian_does_not_judge_a_new_log_before_its_first_leaf(committee):

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum.data.age import bech32
-from keyquorum.data.age.plugin import AgeConversation, unwrap
-from keyquorum.data.age.stanza import Stanza
+from keyquorum.secrets.age import bech32
+from keyquorum.secrets.age.plugin import AgeConversation, unwrap
+from keyquorum.secrets.age.stanza import Stanza
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from tests.fuzz.small_secrets import from_age, stanza
 

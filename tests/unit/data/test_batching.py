@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from keyquorum.data.small import batching
-from keyquorum.data.small.batching import Batcher
+from keyquorum.secrets import batching
+from keyquorum.secrets.batching import Batcher
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 

@@ -3,8 +3,8 @@
 import os
 from unittest.mock import Mock
 
-from keyquorum.data.small import cipher
-from keyquorum.data.small.cipher import AsyncCipher, KeyCacheLimit
+from keyquorum.secrets import cipher
+from keyquorum.secrets.cipher import AsyncCipher, KeyCacheLimit
 from keyquorum_core.derivation import KEY_CHECK_SIZE
 from keyquorum_core.release.ciphertext import SlotKey
 from keyquorum_core.release.slots import SLOT_BYTES

@@ -14,11 +14,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from keyquorum.addons.prepare.input_settings import SPACES, normal
+from keyquorum.addons.prepare.reading import delimited, grid, workbook
+from keyquorum.addons.prepare.reading.values import normalised
+from keyquorum.addons.prepare.transforms import Tokenizer
 from keyquorum.prepare import PrivacyLedger
-from keyquorum.prepare.input_settings import SPACES, normal
-from keyquorum.prepare.reading import delimited, grid, workbook
-from keyquorum.prepare.reading.values import normalised
-from keyquorum.prepare.transforms import Tokenizer
 from keyquorum_core.errors import KeyquorumError
 from tests.support.samples.preparing import KEYS, KEYS_TOML, prepared, read, write
 

@@ -10,10 +10,10 @@ import pyarrow.ipc as ipc
 import pyarrow.parquet as pq
 import pytest
 
-from keyquorum.prepare.reading import delimited, grid, unpacking
-from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import ColumnRequest
-from keyquorum.prepare.writing import writing
+from keyquorum.addons.prepare.reading import delimited, grid, unpacking
+from keyquorum.addons.prepare.reading.sources import Input
+from keyquorum.addons.prepare.reading.table import ColumnRequest
+from keyquorum.addons.prepare.writing import writing
 from keyquorum_core.errors import MalformedError, Reason
 from tests.support.samples.preparing import prepared, read, write
 

@@ -15,14 +15,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from keyquorum.addons.prepare.mapping import read_mapping
+from keyquorum.addons.prepare.mapping_writer import MappingWriter
+from keyquorum.addons.prepare.pipeline import Projection
+from keyquorum.addons.prepare.reversal import replace_tokens
+from keyquorum.addons.prepare.string_stream import read_batches
+from keyquorum.addons.prepare.transforms import Tokenizer, projector
 from keyquorum.cluster.progress import silent
 from keyquorum.data.formats.mapping_header import MAGIC, MappingHeader, read_header
-from keyquorum.prepare.mapping import read_mapping
-from keyquorum.prepare.mapping_writer import MappingWriter
-from keyquorum.prepare.pipeline import Projection
-from keyquorum.prepare.reversal import replace_tokens
-from keyquorum.prepare.string_stream import read_batches
-from keyquorum.prepare.transforms import Tokenizer, projector
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from tests.support.samples.preparing import HEADER, KEYS, KEYS_TOML, arrow_stream, prepared, read, write
 

@@ -14,12 +14,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from keyquorum.addons.prepare.extra import require
+from keyquorum.addons.prepare.pipeline import Generalise, Mask, Projection, epsilon_micro, parse_pipeline
+from keyquorum.addons.prepare.running import run
+from keyquorum.addons.prepare.transforms import Tokenizer, generaliser, labels, mask, projector
 from keyquorum.cli import run as command
 from keyquorum.cluster.progress import Progress
-from keyquorum.prepare.extra import require
-from keyquorum.prepare.pipeline import Generalise, Mask, Projection, epsilon_micro, parse_pipeline
-from keyquorum.prepare.running import run
-from keyquorum.prepare.transforms import Tokenizer, generaliser, labels, mask, projector
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.provenance import ProvenanceStatement
 from tests.support.samples.preparing import KEYS, KEYS_TOML, NOW, owner, prepared, read, write

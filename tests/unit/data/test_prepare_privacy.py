@@ -13,9 +13,9 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from keyquorum.prepare.aggregates import Statistic
-from keyquorum.prepare.budget import PrivacyLedger, Spending
-from keyquorum.prepare.pipeline import parse_pipeline
+from keyquorum.addons.prepare.aggregates import Statistic
+from keyquorum.addons.prepare.budget import PrivacyLedger, Spending
+from keyquorum.addons.prepare.pipeline import parse_pipeline
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from tests.support.samples.preparing import NOW, prepared, read, write
 
@@ -164,7 +164,7 @@ def test_a_ledger_that_is_no_database_permits_nothing(tmp_path: Path) -> None:
 SPENDER = """
 import sys
 from pathlib import Path
-from keyquorum.prepare.budget import PrivacyLedger, Spending
+from keyquorum.addons.prepare.budget import PrivacyLedger, Spending
 from keyquorum_core.errors import KeyquorumError
 ledger = PrivacyLedger(Path(sys.argv[1]))
 print("ready", flush=True)
@@ -205,9 +205,9 @@ def test_of_processes_that_spend_the_same_budget_at_once_one_does(tmp_path: Path
 RUNNER = """
 import os, signal, sys
 from pathlib import Path
-import keyquorum.prepare.budget as budget
+import keyquorum.addons.prepare.budget as budget
 import keyquorum.cluster.files.outputs as outputs
-import keyquorum.prepare.running as running
+import keyquorum.addons.prepare.running as running
 from tests.support.samples import preparing
 
 point, folder = sys.argv[1], Path(sys.argv[2])

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 from obstore.store import MemoryStore
 
-from keyquorum.data.small.stock import Level, SlotReserve, levels
-from keyquorum_coordinator.data.stocks import Reserves
+from keyquorum.secrets.reserve import Level, SlotReserve, levels
+from keyquorum_coordinator.secrets.reserves import Reserves
 from keyquorum_coordinator.storage.objects import Objects
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.release.slots import SlotScope
@@ -21,7 +21,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 SCOPE = SlotScope("app", "alice", "rows", "research", "")
 TAKE_AND_CRASH = """
 import os, pathlib, sys
-from keyquorum.data.small.stock import Stock
+from keyquorum.secrets.reserve import Stock
 from keyquorum_core.release.slots import Scope
 stock = Stock(pathlib.Path(sys.argv[1]), Scope("app", "alice", "rows", "research", ""), 1, bytes([1]) * 32)
 sys.stdin.read()

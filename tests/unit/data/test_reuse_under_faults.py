@@ -9,15 +9,15 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from keyquorum.data.small import source
-from keyquorum.data.small.cipher import AsyncCipher, KeyCacheLimit
-from keyquorum.gateway.callers import add_caller
-from keyquorum.gateway.calls import GatewayMetrics
-from keyquorum.gateway.http import RequestHead
-from keyquorum.gateway.keys import Keyring
-from keyquorum.gateway.kubernetes import KmsPlugin
-from keyquorum.gateway.shares import Shares
-from keyquorum.gateway.transit import Transit
+from keyquorum.addons.gateway.callers import add_caller
+from keyquorum.addons.gateway.calls import GatewayMetrics
+from keyquorum.addons.gateway.http import RequestHead
+from keyquorum.addons.gateway.keys import Keyring
+from keyquorum.addons.gateway.kubernetes import KmsPlugin
+from keyquorum.addons.gateway.shares import Shares
+from keyquorum.addons.gateway.transit import Transit
+from keyquorum.secrets import slot_keys
+from keyquorum.secrets.cipher import AsyncCipher, KeyCacheLimit
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.release.ciphertext import Header, SlotKey, epoch_of
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as kms
@@ -38,11 +38,11 @@ class Scene:
         session.unlocked.return_value = Mock(**{"identity.public.to_bytes.return_value": b"alice"})
         session.newest = self.newest
         session.require_not_ended = Mock()
-        monkeypatch.setattr(source, "SecretEpochs", lambda *_: SimpleNamespace(keep=self.keep))
-        monkeypatch.setattr(source, "ReserveCopies", lambda *_: AsyncMock(left=0, **NO_COPY))
-        monkeypatch.setattr(source, "most_slots", lambda _: 1000)
-        monkeypatch.setattr(source.SlotKeySource, "_new", self.new)
-        monkeypatch.setattr(source.SlotKeySource, "_open", self.open)
+        monkeypatch.setattr(slot_keys, "SecretEpochs", lambda *_: SimpleNamespace(keep=self.keep))
+        monkeypatch.setattr(slot_keys, "ReserveCopies", lambda *_: AsyncMock(left=0, **NO_COPY))
+        monkeypatch.setattr(slot_keys, "most_slots", lambda _: 1000)
+        monkeypatch.setattr(slot_keys.SlotKeySource, "_new", self.new)
+        monkeypatch.setattr(slot_keys.SlotKeySource, "_open", self.open)
         self.cipher = AsyncCipher(session, "app", "app", ("research", ""), "1d", 2, KeyCacheLimit())
         self.token = add_caller(folder / "g.toml", "a", ["app"], ["encrypt", "decrypt"], None, {"classification": "a"})
         self.keyring = Keyring(folder / "g.toml", lambda _: self.cipher, GatewayMetrics(), timeout=60, check_every=0)
@@ -170,7 +170,7 @@ async def test_a_call_that_asks_alone_and_shares_too_gets_all_its_keys(scene):
 async def test_a_delayed_answer_does_not_extend_reuse(scene, monkeypatch):
     made, now = await scene.cipher.encrypt(b"kept"), [0.0]
     scene.cipher._forget()
-    monkeypatch.setattr("keyquorum.data.small.cipher._now", lambda: now[0])
+    monkeypatch.setattr("keyquorum.secrets.cipher._now", lambda: now[0])
 
     def delayed(answer):
         async def call(_, *arguments, **options):
@@ -179,8 +179,8 @@ async def test_a_delayed_answer_does_not_extend_reuse(scene, monkeypatch):
 
         return call
 
-    monkeypatch.setattr(source.SlotKeySource, "_new", delayed(scene.new))
-    monkeypatch.setattr(source.SlotKeySource, "_open", delayed(scene.open))
+    monkeypatch.setattr(slot_keys.SlotKeySource, "_new", delayed(scene.new))
+    monkeypatch.setattr(slot_keys.SlotKeySource, "_open", delayed(scene.open))
     assert await scene.cipher.decrypt(made) == b"kept"
     assert scene.cipher._decrypt_at_once(made, b"") is None
     later = await scene.cipher.encrypt(b"")
@@ -195,7 +195,7 @@ async def test_an_answer_that_arrives_after_the_cipher_was_closed_is_not_kept(sc
         scene.cipher.close()
         return await scene.open(*arguments)
 
-    monkeypatch.setattr(source.SlotKeySource, "_open", closing)
+    monkeypatch.setattr(slot_keys.SlotKeySource, "_open", closing)
     assert await scene.cipher.decrypt(made) == b"kept"
     assert (await scene.cipher.decrypt_many([made]))[0].reason is Reason.STATE
 

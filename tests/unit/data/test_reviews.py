@@ -3,9 +3,9 @@
 from dataclasses import replace
 from unittest.mock import Mock
 
-from keyquorum.cli.owners.grant_review import _present
-from keyquorum.console.rendering import render
-from keyquorum.jobs.reviews.items import ShownFile, _lines
+from keyquorum.addons.console.rendering import render
+from keyquorum.sharing.commands.review import _present
+from keyquorum.sharing.reviews.items import ShownFile, _lines
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.review import ReviewDecision, Reviewer, make_lock

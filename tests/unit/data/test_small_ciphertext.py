@@ -15,8 +15,8 @@ from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.ciphertext import Header, SlotKey
 from keyquorum_core.release.key_request import open_key_request
+from keyquorum_core.release.reserve_copy import open_reserve, reserve_digest, sign_reserve, spare_digest
 from keyquorum_core.release.slots import SlotScope, most_slots
-from keyquorum_core.release.stock_copy import open_reserve, reserve_digest, sign_reserve, spare_digest
 from scripts.vectors.owners.make_small_vectors import ALICE, REQUEST
 from tests.support.samples.signed_vectors import load
 

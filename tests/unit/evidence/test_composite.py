@@ -11,9 +11,9 @@ import pytest
 
 from keyquorum_core.attestation.appraisal import Appraisal, appraise, check_continues
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem
-from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.tpm_counters import QuoteState
+from keyquorum_core.attestation.unverified_hardware import claims_development
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support import vendor
 from tests.support.machines import soft_tpm

@@ -6,7 +6,7 @@ import pytest
 
 from keyquorum_core.attestation.formats import base64url, cbor, der
 from keyquorum_core.attestation.formats.jwt import key_of_jwk
-from keyquorum_core.attestation.formats.reference_members import hex_values
+from keyquorum_core.attestation.formats.reference_fields import hex_values
 from keyquorum_core.attestation.formats.tcg_event_log import MAX_EVENT_LOG_BYTES, TcgEventLog
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason

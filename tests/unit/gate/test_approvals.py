@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.jobs.approvals.requests import open_request
+from keyquorum.sharing.approvals.requests import open_request
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.crypto.signing import Identity
@@ -15,7 +15,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import Provenance
-from keyquorum_core.policy.foresight import require_possible
+from keyquorum_core.policy.early_denials import require_possible
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
 from tests.support import policies

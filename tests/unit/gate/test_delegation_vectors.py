@@ -11,7 +11,7 @@ from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.changes.owners import open_owners
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import read_members, write_members
+from keyquorum_core.encoding.record_fields import read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin

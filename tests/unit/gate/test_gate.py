@@ -23,7 +23,7 @@ from keyquorum_core.job import manifest
 from keyquorum_core.release.protocol import NO_LEASE, LeaseTerms, ReleaseEntry, open_share, open_window, verify_answer
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.release.checks import CHECKS
-from keyquorum_custodian.decide.release.leaf import LEAF_SKEW
+from keyquorum_custodian.decide.release.ledger_entry import LEAF_SKEW
 from keyquorum_custodian.decide.release.request import NOWHERE
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.release.gate import ReleaseRequest

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.data.key_requests import make_request
-from keyquorum_coordinator.jobs.stored.leaves import submission_entry
+from keyquorum_coordinator.jobs.stored.ledger_entries import submission_entry
 from keyquorum_core.attestation.inventory import Inspection
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle

@@ -18,8 +18,8 @@ from keyquorum_core.job import manifest
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.release.presentation import sign_presentation
 from keyquorum_core.release.protocol import LeaseTerms, ReleaseEntry, open_share
+from keyquorum_custodian.dry_runs import expiries as outlook
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.outlook import ends as outlook
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.release.quarantine import Quarantine, worker_subject
 from tests.support.bed.clock import START, Clock

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 
 import pytest
 
-from keyquorum_core.causes import by_custodian
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.quorum import Custodian, Quorum
+from keyquorum_core.refusal_causes import by_custodian
 from keyquorum_core.release.answers import in_words, next_step
 from keyquorum_core.times import moment
 from keyquorum_runtime.rpc.errors import from_status, to_status

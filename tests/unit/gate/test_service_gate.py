@@ -13,14 +13,14 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.encoding.members import read_given, write_given
+from keyquorum_core.encoding.record_fields import read_given, write_given
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_gpu_worker.agent.leasing import open_service
+from keyquorum_gpu_worker.services.leasing import open_service
 from tests.support import policies
 from tests.support.bed.clock import START
 from tests.support.logs.revocations import Coordinator, revoke

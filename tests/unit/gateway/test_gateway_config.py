@@ -2,8 +2,8 @@
 
 import pytest
 
+from keyquorum.addons.gateway.config import GatewayKeySettings, parse_config, token_digest
 from keyquorum.cli import run
-from keyquorum.gateway.config import GatewayKeySettings, parse_config, token_digest
 from keyquorum_core.errors import MalformedError
 
 DIGEST = token_digest(b"t").hex()

@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from keyquorum.gateway import http, sockets
-from keyquorum.gateway.http import BUDGET, MAX_BODY, HttpServer
+from keyquorum.addons.gateway import http, sockets
+from keyquorum.addons.gateway.http import BUDGET, MAX_BODY, HttpServer
 from keyquorum_core.errors import MalformedError, RefusedError, UnavailableError
 from tests.support.fakes.echo import Echo
 from tests.support.samples.certificates import certificate

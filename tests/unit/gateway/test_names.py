@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.operators.dependents import Dependent
-from keyquorum.cli.owners.secret import _find_names
-from keyquorum.data.small.epochs import CipherState
+from keyquorum.admin.keys.dependents import Dependent
+from keyquorum.secrets.commands.secret import _find_names
+from keyquorum.secrets.epochs import CipherState
 
 
 @pytest.mark.parametrize(("secrets", "is_upgraded", "unknown"), [(0, False, None), (1, False, 1), (0, True, 0)])

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from keyquorum.gateway.calls import GatewayMetrics
-from keyquorum.gateway.shares import Shares
+from keyquorum.addons.gateway.calls import GatewayMetrics
+from keyquorum.addons.gateway.shares import Shares
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.release.allowance import ReleaseAllowance
 from keyquorum_custodian.decide.release.quota import Quota

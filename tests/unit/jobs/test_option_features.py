@@ -2,7 +2,7 @@
 
 from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, Wait, WorkerMachine, why_not
 from keyquorum_core.job.options import JobOptions
-from keyquorum_gpu_worker.environment.provider import ALWAYS
+from keyquorum_gpu_worker.jobs.environment.provider import ALWAYS
 
 RELEASE_2 = frozenset({"env", "packed", "sealed_key", "folder_of", "secrets", "egress", "packages", "image", "data"})
 FOR_CUSTODIANS = JobOptions(pins={"numpy": "ab" * 32}, worker_images=("guest-7",))

@@ -4,8 +4,8 @@ from concurrent.futures import CancelledError, Future
 
 import pytest
 
-from keyquorum.calls.pool import CallPool, PendingCall
-from keyquorum.calls.snapshots import PickledCall
+from keyquorum.jobs.executor.pool import CallPool, PendingCall
+from keyquorum.jobs.executor.snapshots import PickledCall
 
 
 @pytest.fixture

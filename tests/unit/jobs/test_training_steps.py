@@ -2,7 +2,7 @@
 
 import pytest
 
-from keyquorum_gpu_worker.attempt.steps import TrainingSteps
+from keyquorum_gpu_worker.jobs.attempt.steps import TrainingSteps
 
 TRAINER = ["config.json", "model.safetensors", "training_args.bin", "optimizer.pt", "trainer_state.json"]
 OTHER = ["model.bin", "optimizer.bin", "random_states.pkl"]

@@ -10,7 +10,7 @@ from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes import owners
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.cancellations import Cancellation
-from keyquorum_core.changes.decided import CommitDeclaration, judge_committed
+from keyquorum_core.changes.commit_declarations import CommitDeclaration, judge_committed
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
 from keyquorum_core.changes.epochs import Erasure
 from keyquorum_core.changes.rules import ledger_entry_of, name_of

@@ -11,8 +11,8 @@ from keyquorum_core.changes.rules import NO_HISTORY, next_history
 from keyquorum_core.changes.statement import STATEMENT_TYPE, LedgerStatement, Question
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.encoding.transcript import H
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import MalformedError
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from tests.support.logs.vectors import DOCUMENT, NAMED, Ledger

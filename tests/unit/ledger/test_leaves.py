@@ -14,9 +14,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.leaves import types
-from keyquorum_core.leaves.types import (
+from keyquorum_core.entries import types
+from keyquorum_core.entries.types import (
     LEAF_TYPES,
     MAX_LEAF,
     NOTHING,
@@ -35,6 +34,7 @@ from keyquorum_core.leaves.types import (
     custodian_decision_point,
     parse_ledger_entry,
 )
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.ledger.merkle import leaf_hash
 
 ROOT = Path(__file__).resolve().parents[3]

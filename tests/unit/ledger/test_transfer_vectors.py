@@ -12,8 +12,8 @@ from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.transfers import CompletedTransfer, OwnerTransfer
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.datasets.deletion import DATA_SET, DELETION_TYPE, Deletion
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.leaves.types import ChangeEntry
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST

@@ -15,10 +15,10 @@ from keyquorum_core.offline.measure.disk_boot import partition_event
 from keyquorum_core.offline.measure.pe_image import authenticode, sections
 from keyquorum_core.offline.measure.tdx import disk_boot_rtmrs
 from keyquorum_core.offline.measure.tpm2 import disk_boot_pcrs
-from keyquorum_gpu_worker.environment.driver import parse_driver
 from keyquorum_gpu_worker.guest import disks
 from keyquorum_gpu_worker.guest.network import cards
 from keyquorum_gpu_worker.guest.programs import run as run_program
+from keyquorum_gpu_worker.jobs.environment.driver import parse_driver
 from tests.support.machines.firmware import pe_image
 from tests.support.machines.guest import partition_table, small_volume, stub, unified
 from tests.support.vendor import read_reference

@@ -16,8 +16,8 @@ from deploy.images.role_files import ROOT
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import load_config, load_roster
-from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.guest.folder import make_folder, needs_scratch_disk
 from keyquorum_gpu_worker.guest.start import worker_command
 from keyquorum_gpu_worker.guest.volume import FIRST_BYTES, Volume

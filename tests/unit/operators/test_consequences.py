@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.inbox.completion import key_steps
-from keyquorum.admin.inbox.holdings import Holding, Holdings
-from keyquorum.admin.inbox.planning import plan
+from keyquorum.admin.proposals.commands.plan import _unchanged
+from keyquorum.admin.proposals.completion import key_steps
+from keyquorum.admin.proposals.holdings import Holding, Holdings
+from keyquorum.admin.proposals.planning import plan
 from keyquorum.admin.status.health import KeyHealth
-from keyquorum.cli.operators.cluster_plan import _unchanged
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -52,7 +52,7 @@ class Planner:
         record = KeyRecord("demo", 1, "", "", 0, THREE, (), 3, roster.quorum_of(), "", KeyPolicy(), "active")
         key = KeyHealth("demo", 1, "active", 0, 0, replace(record, roster_digest=roster.digest), None, {}, None)
         self.held = Holdings((key,), THINGS, dict.fromkeys(THREE, frozenset({("demo", 1)})))
-        monkeypatch.setattr("keyquorum.admin.inbox.Inbox._holdings", lambda _: self.held)
+        monkeypatch.setattr("keyquorum.admin.proposals.Inbox._holdings", lambda _: self.held)
 
     def documents(self, **changes):
         return self.scene.plan(**{**self.declared, "classifications": WIDE, **changes})

@@ -8,10 +8,10 @@ import pytest
 from keyquorum_core.crypto.signing import PublicIdentity, keep_signatures
 from keyquorum_core.errors import MalformedError
 from keyquorum_core.joining.documents import Document
+from keyquorum_core.joining.fingerprint_phrase import WORDS
 from keyquorum_core.joining.link import BoardLink, pin_of
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import sponsor_phrase
-from keyquorum_core.joining.words import WORDS
 from tests.support.samples.signed_vectors import load
 
 FILE = load("joining")

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.admin.inbox.mixed_plans import mixed_warning
+from keyquorum.admin.proposals.mixed_plans import mixed_warning
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY
 from tests.support.boards.founded import founded, scene

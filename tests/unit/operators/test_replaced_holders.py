@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.admin.status.health import KeyHealth
-from keyquorum.admin.status.replaced import replaced_findings, with_replaced
+from keyquorum.admin.status.replaced_holders import replaced_findings, with_replaced
 
 THREE_OF_FIVE = SimpleNamespace(ids=tuple("abcde"), is_qualified=lambda names: len(set(names)) >= 3)
 

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.policy.decision_point import PolicyDecisionPoint, SteadyTime
 from keyquorum_core.policy.facts import DataFacts, QuorumFacts
-from keyquorum_core.policy.seat import PolicyDecisionPoint, SteadyTime
 from tests.support import policies as p
 
 OPEN = '@id("all") permit(principal, action, resource);'

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from keyquorum_core.encoding.transcript import transcript, u64be
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.policy.engine import PolicyEngine
+from keyquorum_core.policy.equivalent_requests import Readings
 from keyquorum_core.policy.facts import JobFacts, PolicyRequest, owner_entity
-from keyquorum_core.policy.kinds import Readings
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.schema import ACTIONS, schema

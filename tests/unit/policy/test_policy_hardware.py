@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from keyquorum.admin.operators.bulletins import read_as
-from keyquorum.admin.operators.reference_values import add_tpm
+from keyquorum.admin.documents.bulletins import read_as
+from keyquorum.admin.hardware.reference_values import add_tpm
 from keyquorum_core.attestation.inventory import Inventory
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.attestation.sev_snp.products import Product
@@ -16,8 +16,8 @@ from keyquorum_core.errors import MalformedError, RefusedError
 from keyquorum_core.offline.policy.controls import AMD, GENERATIONS, read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.operators.bulletin import Bulletin
+from keyquorum_core.policy.early_denials import require_possible
 from keyquorum_core.policy.facts import DataFacts
-from keyquorum_core.policy.foresight import require_possible
 from tests.support import policies as p
 
 

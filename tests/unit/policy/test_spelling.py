@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from keyquorum.admin.operators import bulletins
-from keyquorum.admin.operators.policies import load_source, sign_list, sign_policy
-from keyquorum.admin.operators.subjects import require_exact, typed
+from keyquorum.admin.documents import bulletins
+from keyquorum.admin.policies.sources import load_source, sign_list, sign_policy
+from keyquorum.admin.revocations.subjects import require_exact, typed
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.offline.policy.controls import read_controls

@@ -24,10 +24,10 @@ HEAD = """
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2
-from keyquorum_runtime.rpc.claimed import hint, ignored, part, shown, to_verify
+from keyquorum_runtime.rpc.unverified import hint, ignored, part, shown, to_verify
 
 def use_key(key: bytes) -> None: ...
 
@@ -64,7 +64,8 @@ PROGRAMS = {
 def test_mypy_refuses_exactly_the_wrong_programs(tmp_path):
     lines, names = HEAD.splitlines(), {}
     for number, (name, (_, body)) in enumerate(PROGRAMS.items()):
-        lines += [f"async def program_{number}(client: Connection, link: Link, me: Identity) -> str:", f"    {body}"]
+        lines += [f"async def program_{number}(client: ClientConnection, link: CoordinatorLink, me: Identity) -> str:"]
+        lines += [f"    {body}"]
         names[len(lines)] = name
         lines.append("    return ''")
     (tmp_path / "programs.py").write_text("\n".join(lines))

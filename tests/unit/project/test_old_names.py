@@ -28,12 +28,16 @@ GONE_NAMES = {
     "keyquorum_core.collateral.needs.inner": "the same",
     "keyquorum_core.datasets.sealing_key.operators_fingerprint": "now the property `SealingKey.operators`",
     "keyquorum_custodian.ledger.witness.NOWHERE": "a default of the release request, now in `decide`",
-    "keyquorum_gpu_worker.jail.launcher.SHORT_TMP": "a detail inside the jail",
 }
 
 
-MOVED_TO_DECIDE = tuple(f"keyquorum_custodian.{each}." for each in ("ceremonies", "keys", "release", "trust"))
-"""The API reference calls these packages changeable. Their checks have other arguments now, so no alias would fit."""
+CHANGEABLE = (
+    # Their checks have moved to `decide` and have other arguments now, so no alias would fit.
+    *(f"keyquorum_custodian.{each}." for each in ("ceremonies", "keys", "release", "trust")),
+    # Every sandbox and every service imports this package, so it loads no table of aliases.
+    "keyquorum_gpu_worker.",
+)
+"""The API reference calls these packages changeable."""
 
 
 def is_group_of_commands(module: str, name: str) -> bool:
@@ -60,7 +64,7 @@ def test_every_module_and_every_exported_name_is_still_there() -> None:
             continue
         lost = [name for name in names if not hasattr(module, name) and not is_group_of_commands(path, name)]
         missing |= {f"{path}.{name}" for name in lost}
-    assert {each for each in missing if not each.startswith(MOVED_TO_DECIDE)} == {*GONE_MODULES, *GONE_NAMES}
+    assert {each for each in missing if not each.startswith(CHANGEABLE)} == {*GONE_MODULES, *GONE_NAMES}
 
 
 @pytest.mark.slow
@@ -73,12 +77,12 @@ from keyquorum.operators import policies
 from keyquorum_core.release.key_request import peek_asked, peek_request
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.tracing import Span
-import keyquorum.admin.operators.policies, keyquorum.cluster.keys, keyquorum_runtime.tls.connections
+import keyquorum.admin.policies.sources, keyquorum.cluster.keys, keyquorum_runtime.tls.connections
 import keyquorum_runtime.tracing
 
 assert keyquorum.operators.keys is keyquorum.cluster.keys
 assert keyquorum.cluster.keys.__spec__.name == "keyquorum.cluster.keys"
-assert policies is keyquorum.admin.operators.policies
+assert policies is keyquorum.admin.policies.sources
 assert tls is keyquorum_runtime.tls.connections
 assert Span is keyquorum_runtime.tracing.Span
 assert Inbox is same

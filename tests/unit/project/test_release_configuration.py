@@ -13,17 +13,17 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from keyquorum.admin.collateral.folder import CollateralFolder
-from keyquorum.admin.inbox.declaration import read_declaration
+from keyquorum.addons.collateral.folder import CollateralFolder
+from keyquorum.addons.prepare.pipeline import parse_pipeline
+from keyquorum.admin.proposals.declaration import read_declaration
 from keyquorum.jobs.folders.settings import read_settings
-from keyquorum.jobs.services.folder import read_service
-from keyquorum.prepare.pipeline import parse_pipeline
+from keyquorum.services.folder import read_service
 from keyquorum_admission import config as admission
 from keyquorum_coordinator import config as coordinator
-from keyquorum_core.joining.words import words_of
+from keyquorum_core.joining.fingerprint_phrase import words_of
 from keyquorum_custodian import config as custodian
 from keyquorum_gpu_worker import config as worker
-from keyquorum_gpu_worker.agent.settings import parse_settings
+from keyquorum_gpu_worker.services.settings import parse_settings
 
 RELEASES = ("0.1", "0.2")
 CUSTODIAN = """

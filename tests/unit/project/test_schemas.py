@@ -15,22 +15,22 @@ import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from keyquorum.admin.collateral.folder import CollateralFolder
-from keyquorum.admin.inbox.declaration import read_declaration
+from keyquorum.addons.collateral.folder import CollateralFolder
+from keyquorum.addons.gateway import config as gateway
+from keyquorum.addons.prepare.pipeline import load_pipeline
+from keyquorum.admin.proposals.declaration import read_declaration
 from keyquorum.cluster.files.documents import load_document
 from keyquorum.cluster.profile import load_profile
-from keyquorum.gateway import config as gateway
 from keyquorum.jobs.folders.settings import read_settings
-from keyquorum.jobs.services.folder import read_service
-from keyquorum.prepare.pipeline import load_pipeline
+from keyquorum.services.folder import read_service
 from keyquorum_admission import config as admission
 from keyquorum_coordinator import config as coordinator
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.joining.words import words_of
+from keyquorum_core.joining.fingerprint_phrase import words_of
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_custodian import config as custodian
 from keyquorum_gpu_worker import config as worker
-from keyquorum_gpu_worker.agent.settings import parse_settings
+from keyquorum_gpu_worker.services.settings import parse_settings
 from scripts.reference import declaration, member_tables
 from scripts.reference.markdown import FOLDER, ROOT
 from scripts.reference.schemas import schemas

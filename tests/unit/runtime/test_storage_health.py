@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from keyquorum_coordinator.health.probe import StorageProbe
+from keyquorum_coordinator.admin.status.probe import StorageProbe
 from keyquorum_coordinator.jobs.dispatching.workers import WorkerRegistry
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.quorum import Custodian, Quorum
-from keyquorum_runtime.outlook.findings import (
+from keyquorum_runtime.readiness.findings import (
     Finding,
     in_causal_order,
     ledger_findings,
@@ -16,7 +16,7 @@ from keyquorum_runtime.outlook.findings import (
     state_and_cause,
     storage_findings,
 )
-from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults, data_tag
+from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults, data_tag
 
 QUORUM = Quorum({"at_least": 2}, [Custodian("ch-1", "CH"), Custodian("de-1", "DE"), Custodian("is-1", "IS")])
 

@@ -5,8 +5,8 @@ import pytest
 from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.identities import SHARED_HOST, identities_in
-from keyquorum_core.attestation.naming import UnverifiedEvidence
 from keyquorum_core.attestation.sev_snp.verify import verify
+from keyquorum_core.attestation.unverified_hardware import UnverifiedEvidence
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.offline.verdicts.verdict import judge_sev_snp
 from keyquorum_core.release.protocol import WINDOW_SECONDS

@@ -10,7 +10,7 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_custodian.ledger import rivals
+from keyquorum_custodian.ledger import rival_rosters
 from tests.support.logs.roster_decisions import three, withdrawal
 from tests.support.scenes.changes import acceptance, enter, show
 from tests.support.scenes.transitions import successor
@@ -59,7 +59,7 @@ def test_a_change_that_enters_again_is_void(three):
     assert [each.index for each in node.changes.all_of(name_of(change).topic)] == [first]
 
 
-@pytest.mark.parametrize(("module", "make"), [(rules, withdrawal), (rivals, successor)], ids=["void", "rival"])
+@pytest.mark.parametrize(("module", "make"), [(rules, withdrawal), (rival_rosters, successor)], ids=["void", "rival"])
 def test_a_failing_disk_gives_no_verdict_on_a_change(three, monkeypatch, module, make):
     change, index, node = make(three), three.ledger.size, three.nodes[ME]
     three.ledger.enter(change)

@@ -7,15 +7,15 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from keyquorum.jobs.services.folder import read_service
+from keyquorum.services.folder import read_service
 from keyquorum_admission.review import Webhook
 from keyquorum_core.attestation.registers import measurements
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.service import Service
-from keyquorum_gpu_worker.agent.folder import ServiceFolder
-from keyquorum_gpu_worker.agent.http_interface import SecretServer
-from keyquorum_gpu_worker.agent.session import AgentSession
-from keyquorum_gpu_worker.agent.settings import AgentSettings, parse_settings
+from keyquorum_gpu_worker.services.folder import ServiceFolder
+from keyquorum_gpu_worker.services.http_interface import SecretServer
+from keyquorum_gpu_worker.services.session import AgentSession
+from keyquorum_gpu_worker.services.settings import AgentSettings, parse_settings
 from tests.support.agents import describe
 from tests.support.samples.admission import APP_IMAGE, ask, completed, review, rules
 from tests.support.software import write

@@ -7,7 +7,7 @@ import pytest
 
 PROGRAM = """
 import os
-from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.sandbox import kernel
 {change}
 for number in (3, 4, 5, 6, 9, 10, 1000):
     os.dup2(1, number)

@@ -15,8 +15,8 @@ from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.folder import check_bundle
 from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.environment import unpack_layers
-from keyquorum_gpu_worker.environment.driver import LIBRARIES, parse_driver
+from keyquorum_gpu_worker.jobs.environment import unpack_layers
+from keyquorum_gpu_worker.jobs.environment.driver import LIBRARIES, parse_driver
 from tests.support.software import digest, docker_archive, image_config, oci_layout, tar, write
 
 zstd = pytest.importorskip("compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd")

@@ -19,11 +19,11 @@ from typing import Any
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import kernel, namespaces, seccomp
-from keyquorum_gpu_worker.jail.launcher import SandboxSpec
-from keyquorum_gpu_worker.jail.runner import JobRun, run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
-from keyquorum_gpu_worker.jail.specification import choose_user, interpreter_folders
+from keyquorum_gpu_worker.sandbox import kernel, namespaces, seccomp
+from keyquorum_gpu_worker.sandbox.launcher import SandboxSpec
+from keyquorum_gpu_worker.sandbox.runner import JobRun, run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base
+from keyquorum_gpu_worker.sandbox.specification import choose_user, interpreter_folders
 
 ALLOW, ERRNO, KILL = 0x7FFF0000, 0x00050000, 0x80000000
 AUDIT = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}
@@ -297,7 +297,7 @@ def launch(
         cpus=1,
         gpu=False,
     )
-    imports = "import os, sys; from keyquorum_gpu_worker.jail import launcher, kernel, landlock, seccomp"
+    imports = "import os, sys; from keyquorum_gpu_worker.sandbox import launcher, kernel, landlock, seccomp"
     start = f"{imports}; {sabotage}; launcher.main()"
     reading, writing = os.pipe()
     try:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_gpu_worker.jail.served_sockets import Loopback
+from keyquorum_gpu_worker.sandbox.served_sockets import Loopback
 from tests.support.machines import platforms
 from tests.support.machines.platforms import PLATFORMS, check_on, run_on
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from keyquorum_gpu_worker.attempt.outputs import NOTES, collect_outputs
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
-from keyquorum_gpu_worker.plaintext import seal_output
+from keyquorum_gpu_worker.jobs.attempt.outputs import NOTES, collect_outputs
+from keyquorum_gpu_worker.jobs.plaintext import seal_output
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base
 from tests.support.software import write
 
 

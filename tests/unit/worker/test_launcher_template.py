@@ -10,12 +10,12 @@ from dataclasses import replace
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import runner, spare
-from keyquorum_gpu_worker.jail.head_start import HeadStart
-from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
-from keyquorum_gpu_worker.jail.runner import CHECK_SECONDS, run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user
+from keyquorum_gpu_worker.sandbox import runner, spare
+from keyquorum_gpu_worker.sandbox.early_start import HeadStart
+from keyquorum_gpu_worker.sandbox.processes import children_of, descendants, end_all
+from keyquorum_gpu_worker.sandbox.runner import CHECK_SECONDS, run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
 
 OPEN_FILES = """
 import os

@@ -4,9 +4,9 @@ import asyncio
 from unittest.mock import AsyncMock, Mock
 
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_gpu_worker.coordinator import heartbeat
+from keyquorum_gpu_worker.cluster import heartbeat
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import as_unverified
+from keyquorum_runtime.rpc.unverified import as_unverified
 
 
 async def test_the_pause_follows_the_answer_and_is_short_again_after_a_failure(monkeypatch):

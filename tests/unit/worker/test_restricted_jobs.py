@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum_core.errors import RefusedError
-from keyquorum_gpu_worker.attempt.data import JobData
+from keyquorum_gpu_worker.data.data_sets import JobData
 
 
 def job_data(limits, *, beside_others, own_proc):

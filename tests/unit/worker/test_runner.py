@@ -16,12 +16,12 @@ import pytest
 
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.environment.software_cache import Shelf
-from keyquorum_gpu_worker.jail import processes, scratch, spare
-from keyquorum_gpu_worker.jail.processes import children_of
-from keyquorum_gpu_worker.jail.runner import JobRun, probe, run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, measure, remove_tree, sweep
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user
+from keyquorum_gpu_worker.jobs.environment.software_cache import Shelf
+from keyquorum_gpu_worker.sandbox import processes, scratch, spare
+from keyquorum_gpu_worker.sandbox.processes import children_of
+from keyquorum_gpu_worker.sandbox.runner import JobRun, probe, run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base, measure, remove_tree, sweep
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
 from tests.support.cluster import eventually
 
 BASE = choose_base(None)
@@ -159,8 +159,8 @@ def test_a_folder_on_a_disk_is_encrypted_if_its_file_system_can(tmp_path: Path) 
         import subprocess, sys, threading
         from pathlib import Path
         from keyquorum_core.job.manifest import Resources
-        from keyquorum_gpu_worker.jail.runner import run_job
-        from keyquorum_gpu_worker.jail.scratch import JobFolder
+        from keyquorum_gpu_worker.sandbox.runner import run_job
+        from keyquorum_gpu_worker.sandbox.scratch import JobFolder
 
         with JobFolder(Path("mounted"), None) as folder:
             command = ("sh", "-c", "echo secret-text > secret-name; cat secret-name")
@@ -254,9 +254,9 @@ def test_killed_workers_job_dies_and_its_folder_is_swept(tmp_path: Path) -> None
         import sys, threading
         from pathlib import Path
         from keyquorum_core.job.manifest import Resources
-        from keyquorum_gpu_worker.jail.runner import run_job
-        from keyquorum_gpu_worker.jail.specification import choose_user
-        from keyquorum_gpu_worker.jail.scratch import JobFolder
+        from keyquorum_gpu_worker.sandbox.runner import run_job
+        from keyquorum_gpu_worker.sandbox.specification import choose_user
+        from keyquorum_gpu_worker.sandbox.scratch import JobFolder
         base = Path({str(tmp_path)!r})
         with JobFolder(base, choose_user(base)) as folder:
             (folder.work / "job.py").write_text(

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_gpu_worker.agent.port import CommandPort
+from keyquorum_gpu_worker.services.port import CommandPort
 
 
 async def test_only_a_listener_of_the_commands_user_gets_the_connection():

@@ -13,7 +13,7 @@ from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
-from keyquorum_gpu_worker.job import Surroundings
+from keyquorum_gpu_worker.jobs.job import Surroundings
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fakes.fake_worker_service import FakeCluster, FakeJob
 

@@ -19,12 +19,12 @@ import pytest
 from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, encrypt_blocks, plaintext_before, segments_of
 from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_gpu_worker.jail import fuse
-from keyquorum_gpu_worker.streaming import mounting, server
-from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
-from keyquorum_gpu_worker.streaming.server import FuseServer
-from keyquorum_gpu_worker.streaming.tree import FileNode, read_tree
-from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, BlockWindow
+from keyquorum_gpu_worker.data.streaming import mounting, server
+from keyquorum_gpu_worker.data.streaming.page_cache import PIECE_BYTES, PageCache
+from keyquorum_gpu_worker.data.streaming.server import FuseServer
+from keyquorum_gpu_worker.data.streaming.tree import FileNode, read_tree
+from keyquorum_gpu_worker.data.streaming.window import AHEAD, AbandonedError, BlockWindow
+from keyquorum_gpu_worker.sandbox import fuse
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.direct import Direct
 from keyquorum_runtime.blocks.layout import BlockLayout
@@ -234,7 +234,7 @@ def test_root_makes_the_kernel_read_far_ahead_in_a_mapped_file(withheld):
 
 DETACHED = """
 import os, pathlib, select, sys
-from keyquorum_gpu_worker.jail import fuse
+from keyquorum_gpu_worker.sandbox import fuse
 top = pathlib.Path(sys.argv[1])
 try:
     device = fuse.mount_for_job(top / "file", folder=False)

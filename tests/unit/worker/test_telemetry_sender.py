@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
+from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
 
 
 class SlowLink:

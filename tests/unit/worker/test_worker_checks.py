@@ -18,12 +18,12 @@ from keyquorum_coordinator.api.worker_messages import machine_from
 from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, Lack, Wait, why_not
 from keyquorum_core.errors import UnavailableError
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.environment import provider
-from keyquorum_gpu_worker.environment.checks import ProbeOutcome, check_gpu
-from keyquorum_gpu_worker.jail import namespaces
-from keyquorum_gpu_worker.jail.scratch import choose_base
+from keyquorum_gpu_worker.jobs.environment import provider
+from keyquorum_gpu_worker.jobs.environment.checks import ProbeOutcome, check_gpu
+from keyquorum_gpu_worker.jobs.plaintext import FileWriter
 from keyquorum_gpu_worker.machine.gpus import Gpu
-from keyquorum_gpu_worker.plaintext import FileWriter
+from keyquorum_gpu_worker.sandbox import namespaces
+from keyquorum_gpu_worker.sandbox.scratch import choose_base
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_local.layout import create, program
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -78,7 +78,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_a_worker_that_cannot_install_a_wheel_at_its_start_offers_no_packages(
     monkeypatch: pytest.MonkeyPatch, folder: Path
 ) -> None:
-    monkeypatch.setattr("keyquorum_gpu_worker.environment.checks._wheel", lambda: b"pip refuses this")
+    monkeypatch.setattr("keyquorum_gpu_worker.jobs.environment.checks._wheel", lambda: b"pip refuses this")
     worker = Worker(load_config(folder))
     worker.prepare()
     assert "could not be installed" in worker._machine.provides["check packages"]

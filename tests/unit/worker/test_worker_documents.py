@@ -23,7 +23,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import Roster, sign_roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.coordinator.documents import open_documents
+from keyquorum_gpu_worker.cluster.documents import open_documents
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import CLUSTER, World, the_world
 from tests.support.scenes.coordinator import Owner

@@ -16,13 +16,13 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import binding, encrypt_stream
 from keyquorum_core.release.protocol import WINDOW_SECONDS
-from keyquorum_gpu_worker.coordinator.key_release import make_evidence, read_windows
-from keyquorum_gpu_worker.coordinator.transfer import ChunkSource
+from keyquorum_gpu_worker.cluster.key_release import make_evidence, read_windows
+from keyquorum_gpu_worker.cluster.transfer import ChunkSource
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_gpu_worker.jobs.plaintext import unpack
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.plaintext import unpack
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from tests.support.fakes.fake_worker_service import FakeCluster
 from tests.support.jobs.releases import Release
 from tests.support.vendor import MEASUREMENT, development_chip

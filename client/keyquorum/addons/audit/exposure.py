@@ -15,9 +15,9 @@ from typing import Final
 
 from keyquorum_core.attestation.identities import SHARED_HOST, identities_in
 from keyquorum_core.attestation.inventory import HARDWARE, HardwareId, Inventory
+from keyquorum_core.entries.types import SuccessorLedgerEntry
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
-from keyquorum_core.job.basics import ANYWHERE
-from keyquorum_core.leaves.types import SuccessorLedgerEntry
+from keyquorum_core.job.shared_fields import ANYWHERE
 from keyquorum_core.release.protocol import LEAF_TYPE, ReleaseEntry
 
 _SKEW: Final = 120  # custodians accept a leaf that is dated this many seconds before the release

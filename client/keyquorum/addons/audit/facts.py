@@ -13,8 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum.cluster.ledger.proving import LoggedEntry
-from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import (
+from keyquorum_core.entries.types import (
     AlarmEntry,
     Ceremony,
     ChangeEntry,
@@ -29,6 +28,7 @@ from keyquorum_core.leaves.types import (
     TelemetryEntry,
     parse_ledger_entry,
 )
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import LEAF_TYPE, ReleaseEntry

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from html import escape
 
-from keyquorum.admin.audit import charts
-from keyquorum.admin.audit.facts import EntryRow
-from keyquorum.admin.audit.summary import AuditSummary
+from keyquorum.addons.audit import charts
+from keyquorum.addons.audit.facts import EntryRow
+from keyquorum.addons.audit.summary import AuditSummary
 from keyquorum.admin.report_pages import STYLE, table, time_of
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.operators.roster import Roster

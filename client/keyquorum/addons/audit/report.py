@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from keyquorum.admin.audit.facts import LISTED, AuditFacts
-from keyquorum.admin.audit.page import EntryTable, ReportScope, render
-from keyquorum.admin.audit.summary import AuditSummary, summarise
-from keyquorum.cluster.ledger.decision import find_gap
+from keyquorum.addons.audit.facts import LISTED, AuditFacts
+from keyquorum.addons.audit.page import EntryTable, ReportScope, render
+from keyquorum.addons.audit.summary import AuditSummary, summarise
+from keyquorum.cluster.ledger.commit_check import find_gap
 from keyquorum.cluster.ledger.proving import LoggedEntry, prove
 from keyquorum.cluster.ledger.source import LogSource
 from keyquorum.cluster.ledger.trust import Auditor

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from keyquorum.admin.audit.facts import DRILLED, REFUSED, UNREADABLE, AuditFacts
-from keyquorum_core.leaves.types import (
+from keyquorum.addons.audit.facts import DRILLED, REFUSED, UNREADABLE, AuditFacts
+from keyquorum_core.entries.types import (
     NOTHING,
     AlarmEntry,
     Ceremony,

@@ -15,15 +15,15 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum.admin.audit.events import EventKind, MonitorEvent
-from keyquorum.admin.audit.watch_state import Remembered, WatchState
-from keyquorum.cluster.ledger.decision import CommitStatus, look_for_decision
+from keyquorum.addons.audit.events import EventKind, MonitorEvent
+from keyquorum.addons.audit.watch_state import Remembered, WatchState
+from keyquorum.cluster.ledger.commit_check import CommitStatus, look_for_decision
 from keyquorum.cluster.ledger.saved_checkpoints import Saved
 from keyquorum.cluster.ledger.source import LogSource, read_checkpoint
 from keyquorum.cluster.ledger.verification import CONTINUED, QUORUM_SECONDS, is_successor_ledger, verify_since
 from keyquorum.cluster.progress import ProgressCallback, silent
+from keyquorum_core.entries.types import AlarmEntry, SuccessorLedgerEntry, parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.leaves.types import AlarmEntry, SuccessorLedgerEntry, parse_ledger_entry
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import check_growth

@@ -14,8 +14,8 @@ from keyquorum.cli.ui import output
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
-    from keyquorum.admin.collateral.issuer_keys import DeliveredKeySet
-    from keyquorum.admin.collateral.refresh import RefreshRound
+    from keyquorum.addons.collateral.issuer_keys import DeliveredKeySet
+    from keyquorum.addons.collateral.refresh import RefreshRound
     from keyquorum_core.crypto.signing import Identity
 
 
@@ -47,7 +47,7 @@ def refresh(
     If a vendor's server fails, the old files stay in use and the exit status is 1. With --every, the command tries
     again in its next round.
     """
-    from keyquorum.admin.collateral.folder import CollateralFolder
+    from keyquorum.addons.collateral.folder import CollateralFolder
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum.cluster.files.locking import exclusive
     from keyquorum.cluster.profile import load_profile
@@ -74,10 +74,10 @@ def refresh(
 
 def _round(profile_file: Path, path: Path, signer: Identity, *, force: bool, delivery: bool) -> RefreshRound:
     """Reads the settings and the roster again, so that a running service notices changes."""
-    from keyquorum.admin.collateral.delivery import exchange
-    from keyquorum.admin.collateral.folder import CollateralFolder
-    from keyquorum.admin.collateral.refresh import RefreshRound
-    from keyquorum.admin.collateral.web import Web
+    from keyquorum.addons.collateral.delivery import exchange
+    from keyquorum.addons.collateral.folder import CollateralFolder
+    from keyquorum.addons.collateral.refresh import RefreshRound
+    from keyquorum.addons.collateral.web import Web
     from keyquorum.cluster.profile import load_profile
     from keyquorum_core.collateral.bundle import Signers
 
@@ -118,8 +118,8 @@ def deliver(folder: FolderArgument, profile: output.ProfileOption = None, as_jso
     The command also fetches the list of files that the workers need. To cross an air gap, carry the folder between this
     command and `refresh --no-deliver`.
     """
-    from keyquorum.admin.collateral.delivery import exchange
-    from keyquorum.admin.collateral.folder import CollateralFolder
+    from keyquorum.addons.collateral.delivery import exchange
+    from keyquorum.addons.collateral.folder import CollateralFolder
     from keyquorum.cluster.profile import load_profile
 
     opened = CollateralFolder(folder)
@@ -169,8 +169,8 @@ def issuer(
     The operators must have appointed this profile's identity as the issuer's fetcher. Delivered keys expire after three
     days. With --every, the command retries a failure in its next round.
     """
-    from keyquorum.admin.collateral.issuer_keys import refresh_issuer
-    from keyquorum.admin.collateral.key_sets import IssuerAccess
+    from keyquorum.addons.collateral.issuer_keys import refresh_issuer
+    from keyquorum.addons.collateral.key_sets import IssuerAccess
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum.cluster.profile import load_profile
     from keyquorum_runtime.terminal.durations import duration

@@ -6,11 +6,11 @@ import logging
 import time
 from typing import Final
 
-from keyquorum.admin.collateral.folder import CollateralFolder
+from keyquorum.addons.collateral.folder import CollateralFolder
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
@@ -20,7 +20,7 @@ from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.rpc.claimed import hint, ignored
+from keyquorum_runtime.rpc.unverified import hint, ignored
 
 _LOG = logging.getLogger("keyquorum")
 _MAX_WORKERS: Final = 10_000

@@ -10,22 +10,22 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from keyquorum.admin.collateral.key_sets import IssuerAccess, fetch_keys
+from keyquorum.addons.collateral.key_sets import IssuerAccess, fetch_keys
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
-from keyquorum_core.causes import grouped
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import MAX_LIFETIME
+from keyquorum_core.refusal_causes import grouped
 from keyquorum_core.workloads import KEYS_SUBJECT, MAX_FETCHED_KEYS, FetchedKey, IssuerKeys
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.rpc.claimed import ignored
+from keyquorum_runtime.rpc.unverified import ignored
 
 _LOG = logging.getLogger("keyquorum")
 

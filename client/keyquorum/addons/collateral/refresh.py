@@ -16,9 +16,9 @@ from typing import Final
 from cryptography.x509 import ocsp
 from google.protobuf.message import DecodeError
 
-from keyquorum.admin.collateral.folder import STANDARD, CollateralFolder
-from keyquorum.admin.collateral.vendors import Vendors
-from keyquorum.admin.collateral.web import Web
+from keyquorum.addons.collateral.folder import STANDARD, CollateralFolder
+from keyquorum.addons.collateral.vendors import Vendors
+from keyquorum.addons.collateral.web import Web
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.formats.collateral_files import NAME, ValidityPeriod, kind_of, reading, span_of
 from keyquorum_core.attestation.nvidia.endorsing import device_chains, ocsp_names, rim_names

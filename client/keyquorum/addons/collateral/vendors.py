@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509 import ocsp
 
-from keyquorum.admin.collateral.folder import STANDARD
-from keyquorum.admin.collateral.web import Web
+from keyquorum.addons.collateral.folder import STANDARD
+from keyquorum.addons.collateral.web import Web
 from keyquorum_core.attestation import roots
 from keyquorum_core.attestation.formats.collateral_files import INTEL_MEMBERS, certificates_in, crl_in, json_in, span_of
 from keyquorum_core.attestation.nvidia.certificates import NvidiaCertificate, verify_device

@@ -14,7 +14,7 @@ from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from typing import Final
 
-from keyquorum.admin.collateral.folder import CollateralFolder
+from keyquorum.addons.collateral.folder import CollateralFolder
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.times import utc
 from keyquorum_runtime.disk.atomic import replace_file

@@ -13,21 +13,21 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, HTMLResponse, Response
 from starlette.routing import Route, Router
 
+from keyquorum.addons.console.approvals import ApprovalPages
+from keyquorum.addons.console.background import unexpected
+from keyquorum.addons.console.caller import ConsoleUser
+from keyquorum.addons.console.followed_jobs import FollowedJobs
+from keyquorum.addons.console.grants import GrantPages
+from keyquorum.addons.console.guard import ConsoleGuard
+from keyquorum.addons.console.holdings import HoldingPages
+from keyquorum.addons.console.key_orders import KeyOrders
+from keyquorum.addons.console.policy import PolicyPage
+from keyquorum.addons.console.rendering import render
+from keyquorum.addons.console.reports import Reports
+from keyquorum.addons.console.signing import Signing
+from keyquorum.addons.console.views import ConsolePages
 from keyquorum.cluster.files.keyfiles import PassphraseSource
-from keyquorum.cluster.warned import collecting_warnings
-from keyquorum.console.approvals import ApprovalPages
-from keyquorum.console.background import unexpected
-from keyquorum.console.caller import ConsoleUser
-from keyquorum.console.followed_jobs import FollowedJobs
-from keyquorum.console.grants import GrantPages
-from keyquorum.console.guard import ConsoleGuard
-from keyquorum.console.holdings import HoldingPages
-from keyquorum.console.key_orders import KeyOrders
-from keyquorum.console.policy import PolicyPage
-from keyquorum.console.rendering import render
-from keyquorum.console.reports import Reports
-from keyquorum.console.signing import Signing
-from keyquorum.console.views import ConsolePages
+from keyquorum.cluster.request_warnings import collecting_warnings
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_runtime.listeners.http_listener import HttpListener

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from starlette.requests import Request
 from starlette.responses import Response
 
+from keyquorum.addons.console.caller import ConsoleUser
+from keyquorum.addons.console.rendering import render
 from keyquorum.cluster.arguments import wrong
-from keyquorum.console.caller import ConsoleUser
-from keyquorum.console.rendering import render
 from keyquorum_core.errors import printable
 
 

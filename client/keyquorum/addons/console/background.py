@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
 from keyquorum.cluster.progress import Progress, ProgressCallback
-from keyquorum.cluster.warned import collecting_warnings
+from keyquorum.cluster.request_warnings import collecting_warnings
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 
 T = TypeVar("T")

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from keyquorum.admin.inbox.joining import catch_up
+from keyquorum.admin.proposals.joining import catch_up
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.files.keyfiles import PassphraseSource, passphrase_for

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.ui import auditor, output
+from keyquorum.addons.audit.commands import options
+from keyquorum.cli.ui import output
 from keyquorum.cli.ui.signals import stop_event
 from keyquorum_runtime.extras import needs_extra
 
@@ -20,8 +21,8 @@ def console(
     port: Annotated[
         int, typer.Option(min=0, max=65535, help="Port on 127.0.0.1. Default: a free one.", show_default=False)
     ] = 0,
-    log: auditor.LogOption = None,
-    ca: auditor.CaOption = None,
+    log: options.LogOption = None,
+    ca: options.CaOption = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
 ) -> None:
@@ -34,7 +35,7 @@ def console(
 
 async def _serve(profile: Path, passphrase: PassphraseSource, port: int, log: str | None, ca: Path | None) -> None:
     with needs_extra("console", "the console"):
-        from keyquorum.console.app import serving
+        from keyquorum.addons.console.app import serving
 
     async with serving(profile, passphrase, output.line, port=port, log=log, ca=ca):
         await stop_event().wait()

@@ -7,7 +7,7 @@ import re
 from collections import deque
 from typing import Final
 
-from keyquorum.console.caller import ConsoleClient
+from keyquorum.addons.console.caller import ConsoleClient
 from keyquorum.jobs.job import Job, JobEvent
 from keyquorum.jobs.outcomes.logs import UNFINISHED
 from keyquorum.jobs.outcomes.results import Result

@@ -13,10 +13,10 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
+from keyquorum.addons.console.caller import ConsoleUser
+from keyquorum.addons.console.rendering import render
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.console.caller import ConsoleUser
-from keyquorum.console.rendering import render
-from keyquorum_runtime.outlook.prospects import Prospect
+from keyquorum_runtime.readiness.verdicts import Prospect
 
 _ROWS: Final = 100
 _WORST_FIRST: Final = ("fails", "unknown", "works", "ended")

@@ -13,13 +13,13 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
+from keyquorum.addons.console.background import BackgroundWork
+from keyquorum.addons.console.caller import ConsoleClient, ConsoleUser
+from keyquorum.addons.console.rendering import render
 from keyquorum.cluster.arguments import seconds, wrong
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
-from keyquorum.cluster.warned import pass_on
-from keyquorum.console.background import BackgroundWork
-from keyquorum.console.caller import ConsoleClient, ConsoleUser
-from keyquorum.console.rendering import render
+from keyquorum.cluster.request_warnings import pass_on
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import KEY_ID, check

@@ -13,9 +13,9 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
+from keyquorum.addons.console.caller import ConsoleUser
+from keyquorum.addons.console.rendering import render
 from keyquorum.cluster.changes import ClusterChanges
-from keyquorum.console.caller import ConsoleUser
-from keyquorum.console.rendering import render
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError

@@ -8,7 +8,7 @@ import time
 import jinja2
 from starlette.responses import HTMLResponse
 
-from keyquorum.admin.audit import charts
+from keyquorum.addons.audit import charts
 from keyquorum_core.errors import printable
 from keyquorum_core.times import duration, span, utc
 from keyquorum_runtime.joining.differences import visible_rows
@@ -30,7 +30,7 @@ def _relative(then: int) -> str:
 
 
 _TEMPLATES = jinja2.Environment(
-    loader=jinja2.PackageLoader("keyquorum.console"),
+    loader=jinja2.PackageLoader("keyquorum.addons.console"),
     autoescape=True,
     finalize=_visible,
     undefined=jinja2.StrictUndefined,

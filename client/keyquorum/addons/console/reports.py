@@ -19,15 +19,15 @@ from typing import Final, TypeVar
 from starlette.requests import Request
 from starlette.responses import FileResponse, PlainTextResponse, Response
 
-from keyquorum.admin.audit.report import AuditReport, Counted, count, make_report
-from keyquorum.admin.operators import drill_page
+from keyquorum.addons.audit.report import AuditReport, Counted, count, make_report
+from keyquorum.addons.console.background import BackgroundWork
+from keyquorum.addons.console.caller import ConsoleUser
+from keyquorum.addons.console.rendering import render
+from keyquorum.admin.drills import drill_page
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.cluster.arguments import seconds, wrong
 from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.progress import ProgressCallback
-from keyquorum.console.background import BackgroundWork
-from keyquorum.console.caller import ConsoleUser
-from keyquorum.console.rendering import render
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.disk.atomic import replace_file
 

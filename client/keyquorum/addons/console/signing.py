@@ -1,4 +1,4 @@
-"""The pages of the inbox, and an operator's decisions. :mod:`keyquorum.admin.inbox` verifies and signs.
+"""The pages of the inbox, and an operator's decisions. :mod:`keyquorum.admin.proposals` verifies and signs.
 
 A decision names the digest of the document that the page showed. The coordinator cannot put another one in its place.
 """
@@ -14,11 +14,11 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from keyquorum.admin.inbox import Inbox, Item
+from keyquorum.addons.console.caller import ConsoleUser
+from keyquorum.addons.console.rendering import render
+from keyquorum.admin.proposals import Inbox, Item
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.report import RequiredOutcome, in_words, left_open
-from keyquorum.console.caller import ConsoleUser
-from keyquorum.console.rendering import render
+from keyquorum.cluster.change_outcomes import RequiredOutcome, in_words, left_open
 
 _DECISION_SECONDS: Final = 10
 

@@ -11,9 +11,9 @@ from typing import Final
 from starlette.requests import Request
 from starlette.responses import Response
 
-from keyquorum.console.caller import ConsoleClient, ConsoleUser
-from keyquorum.console.followed_jobs import FollowedJobs
-from keyquorum.console.rendering import render
+from keyquorum.addons.console.caller import ConsoleClient, ConsoleUser
+from keyquorum.addons.console.followed_jobs import FollowedJobs
+from keyquorum.addons.console.rendering import render
 from keyquorum.jobs.job import Job
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError

@@ -12,8 +12,8 @@ from typing import Any
 
 import tomlkit
 
+from keyquorum.addons.gateway.config import MAX_CONFIG, GatewayKeySettings, parse_config, token_digest
 from keyquorum.cluster.files.locking import exclusive
-from keyquorum.gateway.config import MAX_CONFIG, GatewayKeySettings, parse_config, token_digest
 from keyquorum_core.encoding.text_files import decode_text
 from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_runtime.disk.atomic import replace_file

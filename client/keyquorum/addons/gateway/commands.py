@@ -16,8 +16,8 @@ from keyquorum_runtime.extras import needs_extra
 from keyquorum_runtime.terminal.durations import duration, moment
 
 if TYPE_CHECKING:
+    from keyquorum.addons.gateway.config import GatewayKeySettings, Options
     from keyquorum.aio import AsyncClient
-    from keyquorum.gateway.config import GatewayKeySettings, Options
 
 _CONFIG = Path("gateway.toml")
 _LISTEN = "127.0.0.1:8200"
@@ -65,8 +65,8 @@ def allow(
     classification is refused.
     """
     with needs_extra("gateway", "the gateway"):
-        from keyquorum.gateway.callers import add_caller
-        from keyquorum.gateway.config import ACTIONS
+        from keyquorum.addons.gateway.callers import add_caller
+        from keyquorum.addons.gateway.config import ACTIONS
 
     ends = None if until is None else moment(until, time.time(), "--expires")
     if ends is not None and ends <= time.time():
@@ -86,7 +86,7 @@ def allow(
 def _cluster_confirms(profile: Path | None, sections: list[GatewayKeySettings]) -> bool:
     if profile is None:
         return False
-    from keyquorum.gateway.known_keys import check_keys
+    from keyquorum.addons.gateway.known_keys import check_keys
 
     return asyncio.run(check_keys(profile, sections))
 
@@ -98,7 +98,7 @@ def revoke(caller: CallerArgument, config: ConfigOption = _CONFIG) -> None:
     same change there.
     """
     with needs_extra("gateway", "the gateway"):
-        from keyquorum.gateway.callers import remove_caller
+        from keyquorum.addons.gateway.callers import remove_caller
 
     remove_caller(config, caller)
     output.note(f"{config}: {caller} is removed. It keeps what it has already decrypted.")
@@ -141,8 +141,8 @@ def serve(
     from keyquorum_runtime.system.lifetime import loading, run_service
 
     with loading(), needs_extra("gateway", "the gateway"):
+        from keyquorum.addons.gateway.config import Options
         from keyquorum.aio import connect
-        from keyquorum.gateway.config import Options
 
     options = Options(
         config=config,
@@ -164,7 +164,7 @@ async def _serve(client: AsyncClient, options: Options) -> None:
         # afterwards.
         await client._session.unlocked("owner")
         with needs_extra("gateway", "the gateway"):
-            from keyquorum.gateway.process import serving
+            from keyquorum.addons.gateway.process import serving
             from keyquorum_runtime.system import logs
             from keyquorum_runtime.system.supervisor import notify_ready
 

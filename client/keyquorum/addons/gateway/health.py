@@ -9,8 +9,8 @@ from typing import Final
 from urllib.parse import parse_qs
 
 from keyquorum import __version__
-from keyquorum.gateway.http import GatewayResponse, RequestHead
-from keyquorum.gateway.keys import Keyring
+from keyquorum.addons.gateway.http import GatewayResponse, RequestHead
+from keyquorum.addons.gateway.keys import Keyring
 
 _NAME: Final = "keyquorum-gateway"
 _STATUS_WITH_BODY: Final = re.compile(r"(?!204|304)[2-5][0-9][0-9]")

@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum.data.small.cipher import AsyncCipher
-from keyquorum.data.small.source import ReserveUsedUpError
-from keyquorum.gateway.calls import GatewayMetrics, typed
-from keyquorum.gateway.config import MAX_CONFIG, GatewayConfig, GatewayKeySettings, parse_config
+from keyquorum.addons.gateway.calls import GatewayMetrics, typed
+from keyquorum.addons.gateway.config import MAX_CONFIG, GatewayConfig, GatewayKeySettings, parse_config
+from keyquorum.secrets.cipher import AsyncCipher
+from keyquorum.secrets.slot_keys import ReserveUsedUpError
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_runtime.disk.files import read_bytes

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from keyquorum.addons.gateway.config import GatewayKeySettings
 from keyquorum.aio import connect
 from keyquorum.data.classifications import check_classification
-from keyquorum.gateway.config import GatewayKeySettings
 from keyquorum_core.errors import KeyquorumError, Reason
 
 _SECONDS: Final = 10

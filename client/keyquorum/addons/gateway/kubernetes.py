@@ -15,9 +15,9 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from keyquorum.gateway.calls import CallLog, GatewayCall, status_of, typed
-from keyquorum.gateway.keys import Keyring, ServedKey
-from keyquorum.gateway.sockets import clear_socket
+from keyquorum.addons.gateway.calls import CallLog, GatewayCall, status_of, typed
+from keyquorum.addons.gateway.keys import Keyring, ServedKey
+from keyquorum.addons.gateway.sockets import clear_socket
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.release.ciphertext import OVERHEAD, Header
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as pb

@@ -6,9 +6,9 @@ from typing import Final
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 
-from keyquorum.gateway.calls import GatewayMetrics
-from keyquorum.gateway.http import GatewayResponse, RequestHead
-from keyquorum.gateway.keys import Keyring
+from keyquorum.addons.gateway.calls import GatewayMetrics
+from keyquorum.addons.gateway.http import GatewayResponse, RequestHead
+from keyquorum.addons.gateway.keys import Keyring
 from keyquorum_core.errors import KeyquorumError
 
 _TEXT: Final = "text/plain; charset=utf-8"

@@ -7,20 +7,20 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
+from keyquorum.addons.gateway import sockets
+from keyquorum.addons.gateway.calls import CallLog, GatewayMetrics
+from keyquorum.addons.gateway.config import GatewayKeySettings, Options
+from keyquorum.addons.gateway.http import Application, HttpServer
+from keyquorum.addons.gateway.keys import Keyring
+from keyquorum.addons.gateway.kubernetes import KmsPlugin, serving_kubernetes
+from keyquorum.addons.gateway.probes import Probes
+from keyquorum.addons.gateway.shares import Shares
+from keyquorum.addons.gateway.transit import Transit
 from keyquorum.aio import AsyncClient
-from keyquorum.data.small.cipher import AsyncCipher
-from keyquorum.gateway import sockets
-from keyquorum.gateway.calls import CallLog, GatewayMetrics
-from keyquorum.gateway.config import GatewayKeySettings, Options
-from keyquorum.gateway.http import Application, HttpServer
-from keyquorum.gateway.keys import Keyring
-from keyquorum.gateway.kubernetes import KmsPlugin, serving_kubernetes
-from keyquorum.gateway.probes import Probes
-from keyquorum.gateway.shares import Shares
-from keyquorum.gateway.transit import Transit
+from keyquorum.secrets.cipher import AsyncCipher
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 _KEPT_SLOTS: Final = 4000  # for all keys together; each takes 3 KiB
 _QUOTA_SECONDS: Final = 10

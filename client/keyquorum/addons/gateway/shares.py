@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from keyquorum.gateway.calls import GatewayMetrics, status_of
+from keyquorum.addons.gateway.calls import GatewayMetrics, status_of
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError
 from keyquorum_core.release.allowance import ReleaseAllowance, reserve_of
 from keyquorum_core.times import duration

@@ -11,14 +11,13 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from keyquorum.cluster.warned import collecting_warnings
-from keyquorum.gateway.calls import CallLog, GatewayCall, status_of, typed
-from keyquorum.gateway.config import GatewayCaller, token_digest
-from keyquorum.gateway.health import health
-from keyquorum.gateway.http import MAX_BODY, GatewayResponse, RequestHead, busy
-from keyquorum.gateway.keys import Keyring, ServedKey
-from keyquorum.gateway.shares import Shares
-from keyquorum.gateway.transit_bodies import (
+from keyquorum.addons.gateway.calls import CallLog, GatewayCall, status_of, typed
+from keyquorum.addons.gateway.config import GatewayCaller, token_digest
+from keyquorum.addons.gateway.health import health
+from keyquorum.addons.gateway.http import MAX_BODY, GatewayResponse, RequestHead, busy
+from keyquorum.addons.gateway.keys import Keyring, ServedKey
+from keyquorum.addons.gateway.shares import Shares
+from keyquorum.addons.gateway.transit_bodies import (
     MAX_BATCH,
     TransitItem,
     TransitRequest,
@@ -26,6 +25,7 @@ from keyquorum.gateway.transit_bodies import (
     read_creation,
     read_request,
 )
+from keyquorum.cluster.request_warnings import collecting_warnings
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 
 _MAX_CALLS: Final = 128

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum.data.small.vault_form import ciphertext_text, read_base64, read_ciphertext
+from keyquorum.secrets.vault_form import ciphertext_text, read_base64, read_ciphertext
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason

@@ -24,8 +24,8 @@ import opendp.prelude as dp
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from keyquorum.prepare.pipeline import MICRO, Aggregate
-from keyquorum.prepare.transforms import labels, numbers, plain
+from keyquorum.addons.prepare.pipeline import MICRO, Aggregate
+from keyquorum.addons.prepare.transforms import labels, numbers, plain
 from keyquorum_core.errors import Reason, RefusedError, StateError
 
 _MOST: Final = 2**62

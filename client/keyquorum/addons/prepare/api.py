@@ -13,22 +13,22 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from keyquorum.addons.prepare.budget import PrivacyLedger, ledger_path
+from keyquorum.addons.prepare.epochs import register_mapping, warn_if_retired, warn_of_new_tokens
+from keyquorum.addons.prepare.extra import require
+from keyquorum.addons.prepare.pipeline import Pipeline, PipelineKeySettings, load_pipeline
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum.prepare.budget import PrivacyLedger, ledger_path
-from keyquorum.prepare.epochs import register_mapping, warn_if_retired, warn_of_new_tokens
-from keyquorum.prepare.extra import require
-from keyquorum.prepare.pipeline import Pipeline, PipelineKeySettings, load_pipeline
 from keyquorum.sync import Client
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
+    from keyquorum.addons.prepare.result import PreparedData
+    from keyquorum.addons.prepare.running import PrepareKeys
     from keyquorum.data.formats.mapping_header import MappingHeader
-    from keyquorum.prepare.result import PreparedData
-    from keyquorum.prepare.running import PrepareKeys
 
 _Path = str | os.PathLike[str]
 TOOL = f"keyquorum {version('keyquorum')}"
@@ -45,7 +45,7 @@ def check(pipeline: _Path, source: _Path | Iterable[_Path] | None = None) -> tup
     :class:`MalformedError` or :class:`RefusedError` if :func:`prepare` would refuse the pipeline or the file.
     """
     require("pyarrow", "numpy")
-    from keyquorum.prepare.running import columns_out, open_input
+    from keyquorum.addons.prepare.running import columns_out, open_input
 
     loaded = load_pipeline(Path(pipeline))
     if loaded.aggregates:
@@ -69,11 +69,11 @@ def prepare(
 
     ``source`` is a file, a folder, or several of them, which are read in the given order. The mapping is registered, so
     the custodians retain its epoch until :meth:`Client.rewrap` has moved it. Raises the errors of
-    :func:`keyquorum.prepare.running.run` and of :meth:`Client.derive_key`.
+    :func:`keyquorum.addons.prepare.running.run` and of :meth:`Client.derive_key`.
     """
     sources = _paths(source)
     loaded, _ = check(pipeline, sources)
-    from keyquorum.prepare.running import run
+    from keyquorum.addons.prepare.running import run
 
     own = profile if isinstance(profile, Profile) else load_profile(profile)
     owner = _owner(own, passphrase)
@@ -109,8 +109,8 @@ def _owner(profile: Profile, passphrase: PassphraseSource) -> LoadedKeys:
 def _keys(
     profile: Profile, passphrase: PassphraseSource, name: str, settings: PipelineKeySettings, progress: ProgressCallback
 ) -> PrepareKeys:
+    from keyquorum.addons.prepare.running import PrepareKeys
     from keyquorum.data.formats.mapping_header import MappingHeader
-    from keyquorum.prepare.running import PrepareKeys
 
     with Client(profile, passphrase=passphrase) as client:
         # Only without a number is it a request for new data, which no retired epoch serves.
@@ -166,9 +166,9 @@ def detokenize(
     that is not in the mapping.
     """
     require("pyarrow", "numpy")
+    from keyquorum.addons.prepare.mapping import read_mapping
+    from keyquorum.addons.prepare.reversal import replace_tokens
     from keyquorum.data.formats.mapping_header import read_header
-    from keyquorum.prepare.mapping import read_mapping
-    from keyquorum.prepare.reversal import replace_tokens
 
     own = profile if isinstance(profile, Profile) else load_profile(profile)
     try:

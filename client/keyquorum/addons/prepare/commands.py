@@ -120,9 +120,9 @@ def budget(
     as_json: output.JsonOption = False,
 ) -> None:
     """Show or set the privacy budget of a data set."""
+    from keyquorum.addons.prepare.pipeline import epsilon_micro
     from keyquorum.cluster.profile import load_profile
     from keyquorum.prepare import PrivacyLedger, ledger_path
-    from keyquorum.prepare.pipeline import epsilon_micro
 
     ledger = PrivacyLedger(ledger_path(load_profile(output.needs_profile(profile)).state_dir))
     if amount is None:

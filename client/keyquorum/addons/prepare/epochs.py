@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from keyquorum.cluster.files.keyfiles import PassphraseSource
-from keyquorum.cluster.files.marks import VerifiedFact
+from keyquorum.cluster.files.verified_facts import VerifiedFact
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.formats.epochs import rewrap_before
 from keyquorum.data.formats.mapping_header import MappingHeader

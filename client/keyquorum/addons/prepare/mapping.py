@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import BinaryIO, Final
 
+from keyquorum.addons.prepare.string_stream import read_batches
 from keyquorum.data.formats.mapping_header import MappingHeader
-from keyquorum.prepare.string_stream import read_batches
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader
 

@@ -1,4 +1,4 @@
-"""Writes a token mapping, in the format that :mod:`keyquorum.prepare.mapping` describes and reads."""
+"""Writes a token mapping, in the format that :mod:`keyquorum.addons.prepare.mapping` describes and reads."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any, BinaryIO, Final
 import pyarrow as pa
 import pyarrow.ipc as ipc
 
+from keyquorum.addons.prepare.mapping import COLUMNS
 from keyquorum.data.formats.mapping_header import MappingHeader
-from keyquorum.prepare.mapping import COLUMNS
 from keyquorum_core.job.artifact import EncryptingWriter
 
 _SCHEMA: Final = pa.schema([(name, pa.string()) for name in COLUMNS])

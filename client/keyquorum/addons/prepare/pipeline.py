@@ -17,7 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from keyquorum.prepare.input_settings import InputSettings
+from keyquorum.addons.prepare.input_settings import InputSettings
 from keyquorum_core.encoding.names import KEY_ID, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml

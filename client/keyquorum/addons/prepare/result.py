@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum.prepare.budget import Budget
+from keyquorum.addons.prepare.budget import Budget
 from keyquorum_core.job.provenance import ProvenanceStatement
 
 

@@ -8,13 +8,13 @@ from typing import Any
 
 import pyarrow as pa
 
+from keyquorum.addons.prepare.input_settings import InputSettings
+from keyquorum.addons.prepare.reading.sources import Input
+from keyquorum.addons.prepare.reading.table import ColumnRequest
+from keyquorum.addons.prepare.transforms import plain
+from keyquorum.addons.prepare.writing import format_of, writing
 from keyquorum.cluster.files.outputs import outputs
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
-from keyquorum.prepare.input_settings import InputSettings
-from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import ColumnRequest
-from keyquorum.prepare.transforms import plain
-from keyquorum.prepare.writing import format_of, writing
 from keyquorum_core.errors import Reason, RefusedError
 
 _UNCHANGED = InputSettings(normal_form="none", blank_rows="keep", last_row="data")

@@ -20,25 +20,25 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
+from keyquorum.addons.prepare.budget import Budget, PrivacyLedger, Spending
+from keyquorum.addons.prepare.extra import require
+from keyquorum.addons.prepare.mapping_writer import MappingWriter
+from keyquorum.addons.prepare.pipeline import Column, Drop, Generalise, Keep, Mask, Pipeline, Tokenize
+from keyquorum.addons.prepare.reading.sources import Input
+from keyquorum.addons.prepare.reading.table import ColumnRequest
+from keyquorum.addons.prepare.reading.values import normalised
+from keyquorum.addons.prepare.result import PreparedData, combined_digest
+from keyquorum.addons.prepare.transforms import Tokenizer, check_type, generaliser, mask, plain, projector
+from keyquorum.addons.prepare.writing import format_of, writing
 from keyquorum.cluster.files.outputs import outputs
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.formats.mapping_header import MappingHeader
-from keyquorum.prepare.budget import Budget, PrivacyLedger, Spending
-from keyquorum.prepare.extra import require
-from keyquorum.prepare.mapping_writer import MappingWriter
-from keyquorum.prepare.pipeline import Column, Drop, Generalise, Keep, Mask, Pipeline, Tokenize
-from keyquorum.prepare.reading.sources import Input
-from keyquorum.prepare.reading.table import ColumnRequest
-from keyquorum.prepare.reading.values import normalised
-from keyquorum.prepare.result import PreparedData, combined_digest
-from keyquorum.prepare.transforms import Tokenizer, check_type, generaliser, mask, plain, projector
-from keyquorum.prepare.writing import format_of, writing
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.provenance import ProvenanceStatement
 
 if TYPE_CHECKING:
-    from keyquorum.prepare.aggregates import Statistic
+    from keyquorum.addons.prepare.aggregates import Statistic
 
 
 @dataclass(frozen=True, repr=False)
@@ -62,7 +62,7 @@ def statement_path(output: Path) -> Path:
 def columns_out(pipeline: Pipeline) -> tuple[str, ...]:
     """Returns the names of the output's columns, in order."""
     if pipeline.aggregates:
-        from keyquorum.prepare.aggregates import RESULT_SCHEMA
+        from keyquorum.addons.prepare.aggregates import RESULT_SCHEMA
 
         return tuple(RESULT_SCHEMA.names)
     kept = [name for name, what in pipeline.columns.items() if not isinstance(what, Drop)]
@@ -87,7 +87,7 @@ def _statistics(pipeline: Pipeline) -> list[Statistic]:
     if not pipeline.aggregates:
         return []
     require("opendp")
-    from keyquorum.prepare.aggregates import Statistic
+    from keyquorum.addons.prepare.aggregates import Statistic
 
     return [Statistic(each) for each in pipeline.aggregates]
 
@@ -248,7 +248,7 @@ def _aggregate(
     progress: ProgressCallback,
 ) -> tuple[int, int, Budget]:
     statistics = _statistics(pipeline)
-    from keyquorum.prepare.aggregates import RESULT_SCHEMA, release
+    from keyquorum.addons.prepare.aggregates import RESULT_SCHEMA, release
 
     rows = 0
     for batch in _batches(pipeline, given, progress):

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from keyquorum.prepare.pipeline import Column, Generalise, Keep, Mask, Projection, Tokenize
+from keyquorum.addons.prepare.pipeline import Column, Generalise, Keep, Mask, Projection, Tokenize
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError
 

@@ -16,10 +16,10 @@ from typing import IO, Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
+from keyquorum.addons.recovery.locked_items import Locked, first_that_opens, require_owner
 from keyquorum.cluster.files.streams import open_file, writing
-from keyquorum.data.age.plugin import AgeConversation
-from keyquorum.data.age.stanza import FILE_KEY_BYTES, TYPE, Stanza
-from keyquorum.recovery.locked import Locked, first_that_opens, require_owner
+from keyquorum.secrets.age.plugin import AgeConversation
+from keyquorum.secrets.age.stanza import FILE_KEY_BYTES, TYPE, Stanza
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.derivation import hkdf_sha256

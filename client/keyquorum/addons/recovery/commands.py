@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.owners.seal import IdentityOption
 from keyquorum.cli.ui import output
+from keyquorum.data.commands.seal import IdentityOption
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
 
 if TYPE_CHECKING:
-    from keyquorum.recovery.folder import RecoveryFolder
-    from keyquorum.recovery.locked import Locked
-    from keyquorum.recovery.small import Labels
+    from keyquorum.addons.recovery.folder import RecoveryFolder
+    from keyquorum.addons.recovery.locked_items import Locked
+    from keyquorum.addons.recovery.small_secrets import Labels
     from keyquorum_core.crypto.keywrap import LoadedKeys
 
 
@@ -65,9 +65,9 @@ def recover(
     answer`. Then run the command again with the answers of a quorum. The exit status is 1 if anything could not be
     decrypted.
     """
-    from keyquorum.recovery.folder import RecoveryFolder
-    from keyquorum.recovery.locked import vouched_for
-    from keyquorum.recovery.small import Labels
+    from keyquorum.addons.recovery.folder import RecoveryFolder
+    from keyquorum.addons.recovery.locked_items import vouched_for
+    from keyquorum.addons.recovery.small_secrets import Labels
     from keyquorum_core.encoding.names import SHA256_HEX
 
     if not (files or store or derived):
@@ -107,8 +107,8 @@ def _owner(identity: Path | None, name: str, profile: Path | None, passphrase_fi
 
 
 def _named(files: Sequence[Path], derived: Sequence[str], me: LoadedKeys, labels: Labels) -> list[Locked]:
-    from keyquorum.recovery.derived import locked_key
-    from keyquorum.recovery.files import locked_file
+    from keyquorum.addons.recovery.derived import locked_key
+    from keyquorum.addons.recovery.files import locked_file
 
     wanted = list(map(locked_key, derived))
     for path in files:
@@ -123,7 +123,7 @@ def _named(files: Sequence[Path], derived: Sequence[str], me: LoadedKeys, labels
 def _stored(store: Path, patterns: Sequence[str], me: LoadedKeys) -> tuple[list[Locked], dict[str, KeyquorumError]]:
     from fnmatch import fnmatchcase
 
-    from keyquorum.recovery.store import locked_in_store
+    from keyquorum.addons.recovery.store import locked_in_store
 
     stored, damaged = locked_in_store(store, me)
     for path, error in damaged.items():

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO, Final, cast
 
+from keyquorum.addons.prepare.mapping import read_mapping
+from keyquorum.addons.recovery.locked_items import Locked, require_owner, write_plaintext
 from keyquorum.cluster.files.streams import open_file
 from keyquorum.data.formats.mapping_header import read_header
-from keyquorum.prepare.mapping import read_mapping
-from keyquorum.recovery.locked import Locked, require_owner, write_plaintext
 from keyquorum_core.derivation import PURPOSES
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.recovery.combining import Keys

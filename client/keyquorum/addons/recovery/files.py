@@ -9,14 +9,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from keyquorum.addons.recovery import age_file
+from keyquorum.addons.recovery.derived import locked_mapping
+from keyquorum.addons.recovery.locked_items import Locked, first_that_opens, remarks_on, require_owner
+from keyquorum.addons.recovery.small_secrets import Labels, locked_secrets
 from keyquorum.cluster.files.streams import open_file, writing
 from keyquorum.cluster.progress import silent
 from keyquorum.data.formats.mapping_header import MAGIC as MAPPING_MAGIC
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed
-from keyquorum.recovery import age_file
-from keyquorum.recovery.derived import locked_mapping
-from keyquorum.recovery.locked import Locked, first_that_opens, remarks_on, require_owner
-from keyquorum.recovery.small import Labels, locked_secrets
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets import body
 from keyquorum_core.job import data_file

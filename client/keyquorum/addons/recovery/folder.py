@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from keyquorum.addons.recovery.locked_items import Locked
 from keyquorum.cluster.files.locking import exclusive
-from keyquorum.recovery.locked import Locked
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.transcript import H

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from keyquorum.gateway.transit_bodies import read_request
-from keyquorum.recovery.locked import Locked, write_plaintext
+from keyquorum.addons.gateway.transit_bodies import read_request
+from keyquorum.addons.recovery.locked_items import Locked, write_plaintext
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import SlotItem

@@ -13,11 +13,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar, cast
 
+from keyquorum.addons.recovery.locked_items import Locked, remarks_on
 from keyquorum.cluster.files.placing import place
 from keyquorum.data.sealed.decrypting import plain_blocks
 from keyquorum.jobs.outcomes.held import read_held
 from keyquorum.jobs.outcomes.verify import OpenedJob, open_job
-from keyquorum.recovery.locked import Locked, remarks_on
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity

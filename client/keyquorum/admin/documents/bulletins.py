@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from importlib import import_module
 from typing import Final, TypeVar, cast
 
-from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage
+from keyquorum.admin.documents.lineage import NO_LINEAGE, Lineage
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.changes.transfers import KIND as TRANSFER
 from keyquorum_core.changes.transfers import OwnerTransfer
@@ -36,7 +36,7 @@ KINDS: Final[Mapping[str, tuple[str, str]]] = {
     "collateral-signer": ("keyquorum_core.collateral.bundle", "SIGNER"),
     "revocations": ("keyquorum_core.revocations", "REVOCATIONS"),
     "issuers": ("keyquorum_core.workloads", "ISSUERS"),
-    "policy": ("keyquorum.admin.operators.policies", "BUNDLE"),
+    "policy": ("keyquorum.admin.policies.sources", "BUNDLE"),
     "export-list": ("keyquorum_core.policy.bundle", "EXPORT"),
     "sanctions-list": ("keyquorum_core.policy.bundle", "SANCTIONS"),
 }

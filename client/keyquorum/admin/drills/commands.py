@@ -18,7 +18,7 @@ from keyquorum_core.errors import printable
 from keyquorum_runtime.terminal.durations import in_words
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.drills import DrillState, FinishedDrill
+    from keyquorum.admin.drills.running import DrillState, FinishedDrill
     from keyquorum.sync import Client
     from keyquorum_core.drill_report import DrillPart, DrillReport, Moment
 
@@ -177,7 +177,7 @@ def _finish(finished: FinishedDrill, out: Path | None, prove: bool, profile: Pat
 
 
 def _prove(report: DrillReport, profile: Path | None) -> int:
-    from keyquorum.admin.operators.drills import find_in_ledger
+    from keyquorum.admin.drills.running import find_in_ledger
     from keyquorum.cluster.ledger.trust import of_profile, open_source
 
     auditor = of_profile(output.needs_profile(profile))
@@ -194,7 +194,7 @@ def _prove(report: DrillReport, profile: Path | None) -> int:
 
 
 def _write(finished: FinishedDrill, out: Path) -> list[Path]:
-    from keyquorum.admin.operators.drill_page import render
+    from keyquorum.admin.drills.drill_page import render
     from keyquorum_runtime.disk.atomic import replace_file
 
     out.mkdir(parents=True, exist_ok=True)

@@ -16,8 +16,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from keyquorum.admin.operators.following import follow
-from keyquorum.admin.operators.revocations import fetch, successor
+from keyquorum.admin.event_streams import follow
+from keyquorum.admin.revocations.lists import fetch, successor
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.ledger.source import LogSource
 from keyquorum.cluster.ledger.verification import verify_log
@@ -25,12 +25,12 @@ from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import ABOUT, FULL, NAMES, DrillReport, Moment, clip
+from keyquorum_core.entries.types import DrillEntry as DrillLeaf
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_core.leaves.types import DrillEntry as DrillLeaf
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.revocations import Revocation
 from keyquorum_protos.v1 import drills_pb2 as pb
-from keyquorum_runtime.rpc.claimed import shown, to_verify
+from keyquorum_runtime.rpc.unverified import shown, to_verify
 
 MomentCallback = Callable[[Moment], None]
 _RUN_SECONDS: Final = 3600.0

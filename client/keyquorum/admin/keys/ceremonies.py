@@ -14,8 +14,8 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
-from keyquorum.admin.operators.following import follow
-from keyquorum.admin.operators.outcomes import NewEpoch, Outcomes
+from keyquorum.admin.event_streams import follow
+from keyquorum.admin.keys.outcomes import NewEpoch, Outcomes
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, record_of
@@ -23,7 +23,6 @@ from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage, silent
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
-from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import (
     MAX_SCHEDULED_GAP,
@@ -36,6 +35,7 @@ from keyquorum_core.ceremony.plan import (
     renumbered,
 )
 from keyquorum_core.ceremony.rebuild import REBUILD_RECEIPT_TYPE, RebuildReceipt, check_rebuilt
+from keyquorum_core.ceremony.single_operator_changes import needs_threshold
 from keyquorum_core.ceremony.states import MAKING, CeremonyKind
 from keyquorum_core.crypto.hpke import Suite, check_suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -43,8 +43,8 @@ from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.encoding.names import normalise_name
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, parts, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, parts, shown, to_verify
 
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
 _ID = re.compile("[0-9a-f]{32}")

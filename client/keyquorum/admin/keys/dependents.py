@@ -10,7 +10,7 @@ from keyquorum_core.encoding.names import KEY_ID
 from keyquorum_core.times import LAST_SECOND, utc
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
-from keyquorum_runtime.rpc.claimed import shown
+from keyquorum_runtime.rpc.unverified import shown
 
 
 @dataclass(frozen=True, slots=True)

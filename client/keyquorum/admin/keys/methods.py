@@ -8,7 +8,7 @@ from keyquorum.cluster import held_epochs
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 if TYPE_CHECKING:
     from keyquorum.cluster.backup_cover import BackupCover

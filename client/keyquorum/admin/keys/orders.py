@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from keyquorum.admin.operators.bulletins import Trusted
+from keyquorum.admin.documents.bulletins import Trusted
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, open_plan
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, peek_type, sign_many
 from keyquorum_core.errors import Reason, RefusedError

@@ -6,12 +6,12 @@ import time
 from contextlib import suppress
 from functools import cached_property
 
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome, in_words, newest_outcome
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.held_epochs import require_held
 from keyquorum.cluster.keys import KeyRecord, all_as_stated, get_key, open_certificate
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import CommandReport, RequiredOutcome, in_words, newest_outcome
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import (
     CeremonyPlan,
@@ -23,7 +23,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateResponse
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, to_verify
 
 _EARLY_SECONDS = 10.0
 _CANCELLED_ANYWAY = (

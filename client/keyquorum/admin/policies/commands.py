@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from keyquorum.cli.operators.bulletin import ReplacesOption, RosterOption, lineage_of, note_predecessor
+from keyquorum.admin.documents.commands.bulletin import ReplacesOption, RosterOption, lineage_of, note_predecessor
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.terminal.durations import expires_option
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.policies import PolicySource
+    from keyquorum.admin.policies.sources import PolicySource
     from keyquorum_core.offline.policy.scenarios import Scenario
     from keyquorum_core.policy.explain import Explanation
 
@@ -42,7 +42,7 @@ _SignerKey = Annotated[
 
 def check(policies: _Policies, as_json: output.JsonOption = False) -> None:
     """Check policies against the schema and list them."""
-    from keyquorum.admin.operators.policies import load_source
+    from keyquorum.admin.policies.sources import load_source
 
     source = load_source(policies)
     lists = source.policies.lists
@@ -66,7 +66,7 @@ def run_scenarios(policies: _Policies, scenarios: _Table = None, as_json: output
 
     Exit status 1 if the decision in a scenario is not the expected one, so that you can use it in CI.
     """
-    from keyquorum.admin.operators.policies import load_source
+    from keyquorum.admin.policies.sources import load_source
     from keyquorum_core.offline.policy.scenarios import run
 
     source = load_source(policies)
@@ -88,7 +88,7 @@ def run_scenarios(policies: _Policies, scenarios: _Table = None, as_json: output
 
 
 def _scenarios(source: PolicySource, tables: list[Path] | None) -> tuple[Scenario, ...]:
-    from keyquorum.admin.operators.policies import SETS, load_scenarios, set_scenarios
+    from keyquorum.admin.policies.sources import SETS, load_scenarios, set_scenarios
 
     if not tables and source.name in SETS:
         return set_scenarios(source.name)
@@ -110,7 +110,7 @@ def explain(
 
     Shows which policies match, and which of their conditions hold, with the values.
     """
-    from keyquorum.admin.operators.policies import load_source
+    from keyquorum.admin.policies.sources import load_source
     from keyquorum_core.policy.explain import explain as explained
 
     source = load_source(policies)
@@ -179,7 +179,7 @@ def analyze(
     ever release a key. Exit status 1 if there is a warning. See docs/guides/operator/policy.md for the limits of this
     search.
     """
-    from keyquorum.admin.operators.policies import load_source
+    from keyquorum.admin.policies.sources import load_source
     from keyquorum.cluster.files.documents import load_document
     from keyquorum_core.offline.policy.analyze import classifications_of, dead_policies, unreleasable
     from keyquorum_core.quorum import load_quorum_document
@@ -251,7 +251,7 @@ def sign(
 
     Other operators add their signatures with `keyquorum sign FILE`.
     """
-    from keyquorum.admin.operators.policies import load_source, sign_policy
+    from keyquorum.admin.policies.sources import load_source, sign_policy
 
     source = load_source(policies)
     envelope = sign_policy(
@@ -281,7 +281,7 @@ def sign_list(
     as_json: output.JsonOption = False,
 ) -> None:
     """Sign an export or sanctions list, which policies can use."""
-    from keyquorum.admin.operators.policies import sign_list as signed
+    from keyquorum.admin.policies.sources import sign_list as signed
 
     signers = [keys.identity for keys in _unlocked(operator_key, passphrase_file)]
     lineage = lineage_of(cluster, operator_key, roster, replaces)
@@ -317,7 +317,7 @@ def _write(out: Path, envelope: bytes, as_json: bool) -> None:
 
 def controls_list(as_json: output.JsonOption = False) -> None:
     """List the sets of controls that are part of keyquorum."""
-    from keyquorum.admin.operators.policies import SETS, load_controls
+    from keyquorum.admin.policies.sources import SETS, load_controls
 
     found = [load_controls(name) for name in SETS]
     if as_json:
@@ -342,7 +342,7 @@ _Controls = Annotated[
 
 def controls_show(controls: _Controls) -> None:
     """Print controls as a Markdown table, for readers who do not know Cedar."""
-    from keyquorum.admin.operators.policies import load_controls
+    from keyquorum.admin.policies.sources import load_controls
     from keyquorum_core.offline.policy.controls_table import table
 
     typer.echo(table(load_controls(controls)), nl=False)
@@ -356,7 +356,7 @@ def controls_compile(
     as_json: output.JsonOption = False,
 ) -> None:
     """Compile controls to policies (*.cedar) and a Markdown table (CONTROLS.md)."""
-    from keyquorum.admin.operators.policies import compile_set, load_controls
+    from keyquorum.admin.policies.sources import compile_set, load_controls
     from keyquorum.cluster.files.keyfiles import write_new
     from keyquorum_core.errors import UnavailableError
     from keyquorum_core.offline.policy.controls_table import table

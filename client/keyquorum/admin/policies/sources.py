@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from importlib.resources import files
 from pathlib import Path
 
-from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage
+from keyquorum.admin.documents.lineage import NO_LINEAGE, Lineage
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
@@ -38,7 +38,7 @@ from keyquorum_runtime.disk.files import read_bytes
 SETS = ("export-controlled", "research-open", "residency-eu")
 BUNDLE = BulletinKind(POLICY_KIND, lambda bulletin: PolicyBundle.read(bulletin.body))
 """A policy bundle for any custodian or the coordinator."""
-_HERE = "keyquorum.admin.policy_sets"
+_HERE = "keyquorum.admin.policies.sets"
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,27 +9,28 @@ See docs/guides/operator/inbox.md.
 - ``effects``: what a change does to one thing, as a record and as lines
 - ``consequences``: what a change would do to the holdings
 - ``items``: the items in the inbox
-- ``decisions``: lists, signs, refuses and postpones
-- ``one_roster``: refuses to sign a second roster of one version
+- ``inbox``: lists, signs, refuses and postpones
+- ``rival_rosters``: refuses to sign a second roster of one version
 - ``own_proposals``: warns when a signed proposal has left the board
 - ``declaration``: reads ``cluster.yaml``
 - ``planning``: the documents that make the cluster match ``cluster.yaml``
 - ``mixed_plans``: warns of a plan that both restricts and permits
-- ``old_words``: keeps the requests whose keys were replaced out of a plan
+- ``replaced_requests``: keeps the requests whose keys were replaced out of a plan
 - ``completion``: what must follow the signatures, such as the renewal of keys
-- ``successor``: admits the coordinator that replaces a lost one, and moves a profile to it
+- ``coordinator_replacement``: admits the coordinator that replaces a lost one, and moves a profile to it
+- ``commands``: the commands
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from keyquorum.admin.inbox.decisions import Inbox
-    from keyquorum.admin.inbox.items import Item
+    from keyquorum.admin.proposals.inbox import Inbox
+    from keyquorum.admin.proposals.items import Item
 
 __all__ = ["Inbox", "Item"]
 
-_HOMES = {"Inbox": "decisions", "Item": "items"}  # loaded when asked for: each command of a member needs ``joining``
+_HOMES = {"Inbox": "inbox", "Item": "items"}  # loaded when asked for: each command of a member needs ``joining``
 
 
 def __getattr__(name: str) -> object:

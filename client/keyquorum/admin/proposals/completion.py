@@ -9,20 +9,20 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from keyquorum.admin.inbox.custodians import as_operator
-from keyquorum.admin.inbox.decisions import Inbox
-from keyquorum.admin.inbox.holdings import holds_of, status_now
-from keyquorum.admin.inbox.items import OperatorView
-from keyquorum.admin.operators.ceremonies import CeremonyClient, CeremonyRecord, approval_step
-from keyquorum.admin.operators.lineage import is_too_late
+from keyquorum.admin.documents.lineage import is_too_late
+from keyquorum.admin.keys.ceremonies import CeremonyClient, CeremonyRecord, approval_step
+from keyquorum.admin.proposals.custodians import as_operator
+from keyquorum.admin.proposals.holdings import holds_of, status_now
+from keyquorum.admin.proposals.inbox import Inbox
+from keyquorum.admin.proposals.items import OperatorView
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.admin.status.health import KeyHealth
+from keyquorum.cluster.change_outcomes import RequiredOutcome, review_steps
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.held_epochs import held_epochs
 from keyquorum.cluster.keys import all_as_stated, get_key
 from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.progress import APPROVAL, Progress
-from keyquorum.cluster.report import RequiredOutcome, review_steps
 from keyquorum.data.uses import some_of
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -31,7 +31,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
-from keyquorum_runtime.outlook.serving import awaited_approvals
+from keyquorum_runtime.readiness.serving import awaited_approvals
 
 CONSENT: Final = "your --yes"
 """What is awaited if a ceremony is due, and the command may not order it."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from keyquorum.admin.inbox.effects import Consequence
-from keyquorum.admin.inbox.holdings import Holding, Holdings
-from keyquorum.admin.inbox.rules import Rules
+from keyquorum.admin.proposals.effects import Consequence
+from keyquorum.admin.proposals.holdings import Holding, Holdings
+from keyquorum.admin.proposals.rules import Rules
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.survival import survival

@@ -9,13 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum.admin.inbox.decisions import Inbox
-from keyquorum.admin.inbox.items import OperatorView
-from keyquorum.admin.inbox.joining import update_profile
+from keyquorum.admin.proposals.inbox import Inbox
+from keyquorum.admin.proposals.items import OperatorView
+from keyquorum.admin.proposals.joining import update_profile
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document, read_members
+from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.words import parse_phrase
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster, sign_roster

@@ -12,11 +12,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from keyquorum.admin.operators.bulletins import KINDS
+from keyquorum.admin.documents.bulletins import KINDS
+from keyquorum.cluster.change_outcomes import RequiredOutcome, absence_outcome, newest_outcome, not_known
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile, load_profile
-from keyquorum.cluster.report import RequiredOutcome, absence_outcome, newest_outcome, not_known
 from keyquorum_core.changes.agreement import HELD_BACK, Confirmation, LedgerStatements
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.strict_json import compact

@@ -10,8 +10,8 @@ from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 from keyquorum_core.joining.pools import MAX_REPLICAS, replica_names
-from keyquorum_core.joining.words import parse_phrase
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 

@@ -12,13 +12,13 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from keyquorum.admin.operators.dependents import Dependent, list_dependents
+from keyquorum.admin.keys.dependents import Dependent, list_dependents
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.health import KeyHealth
-from keyquorum.admin.status.verified import VerifiedEpochs
+from keyquorum.admin.status.verified_epochs import VerifiedEpochs
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.cluster.heirs import steps_of
+from keyquorum.cluster.inheritance import steps_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.uses import label_of
 from keyquorum_core.changes.statement import MAX_ASKED
@@ -27,8 +27,8 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
-from keyquorum_runtime.outlook.prospects import Prospect
-from keyquorum_runtime.rpc.claimed import shown
+from keyquorum_runtime.readiness.verdicts import Prospect
+from keyquorum_runtime.rpc.unverified import shown
 
 
 @dataclass(frozen=True, slots=True)

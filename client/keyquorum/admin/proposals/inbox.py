@@ -10,19 +10,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
-from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
-from keyquorum.admin.inbox.effects import Consequence
-from keyquorum.admin.inbox.items import MAX_SKIP, REQUEST, Item, OperatorView, State
-from keyquorum.admin.inbox.joining import key_file, register_of, update_profile
-from keyquorum.admin.inbox.one_roster import (
+from keyquorum.admin.documents.bulletins import kind_named
+from keyquorum.admin.documents.lineage import is_too_late
+from keyquorum.admin.proposals.custodians import as_operator, newest_changes, outcomes
+from keyquorum.admin.proposals.effects import Consequence
+from keyquorum.admin.proposals.items import MAX_SKIP, REQUEST, Item, OperatorView, State
+from keyquorum.admin.proposals.joining import key_file, register_of, update_profile
+from keyquorum.admin.proposals.own_proposals import note_signed, warn_of_lost_proposals
+from keyquorum.admin.proposals.rival_rosters import (
     require_first_of_version,
     require_open_at_custodians,
     require_open_version,
     second_roster,
 )
-from keyquorum.admin.inbox.own_proposals import note_signed, warn_of_lost_proposals
-from keyquorum.admin.operators.bulletins import kind_named
-from keyquorum.admin.operators.lineage import is_too_late
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -41,9 +41,9 @@ from keyquorum_core.joining.documents import (
     read_members,
     read_refusal,
 )
+from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.sponsor import sponsor_phrase
-from keyquorum_core.joining.words import parse_phrase
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
 from keyquorum_core.revocations import Revocations, check_dates
 from keyquorum_core.times import utc
@@ -52,7 +52,7 @@ from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 
 if TYPE_CHECKING:
-    from keyquorum.admin.inbox.holdings import Holdings
+    from keyquorum.admin.proposals.holdings import Holdings
 
 _DAY: Final = 86400
 _ASK_AGAIN_SECONDS: Final = 5
@@ -116,8 +116,8 @@ class Inbox:
     def consequences(self, documents: Iterable[Document], view: OperatorView | None = None) -> tuple[Consequence, ...]:
         """Return how these documents together would affect the existing keys, data, grants, services and jobs."""
         # Every client imports this module, and these two load the policy engine.
-        from keyquorum.admin.inbox.consequences import consequences
-        from keyquorum.admin.inbox.rules import SLOTS, Rules
+        from keyquorum.admin.proposals.consequences import consequences
+        from keyquorum.admin.proposals.rules import SLOTS, Rules
 
         view = view or self.view()
         before = Rules({slot: each for slot in SLOTS if (each := view.base(slot))}, int(time.time()))
@@ -130,7 +130,7 @@ class Inbox:
 
     def _holdings(self) -> Holdings:
         """What exists in the cluster. The answer is kept for half a minute."""
-        from keyquorum.admin.inbox.holdings import Holdings, collect
+        from keyquorum.admin.proposals.holdings import Holdings, collect
 
         with self._lock:
             if not self.profile.exists():
@@ -513,7 +513,7 @@ def _ineffective(document: Document) -> list[str]:
 
 def _unread_list(view: OperatorView, document: Document) -> list[str]:
     """A warning for a sanctions or export list that the policy in force ignores."""
-    from keyquorum.admin.inbox.rules import Rules
+    from keyquorum.admin.proposals.rules import Rules
     from keyquorum_core.policy.lists import LIST_KINDS
 
     if document.kind not in LIST_KINDS.values() or (policy := view.base(CUSTODIANS_POLICY)) is None:

@@ -6,14 +6,14 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Literal
 
-from keyquorum.admin.inbox.effects import Consequence, in_lines
-from keyquorum.admin.operators.lineage import on_its_way
+from keyquorum.admin.documents.lineage import on_its_way
+from keyquorum.admin.proposals.effects import Consequence, in_lines
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, REFUSAL, ROSTER, Document, read_members
+from keyquorum_core.joining.fingerprint_phrase import words_of
 from keyquorum_core.joining.pools import is_pool
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_runtime.joining.differences import NOT_SHOWABLE, REVOCABLE, differences, removals, revoked_notes

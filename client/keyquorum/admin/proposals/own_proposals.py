@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from keyquorum.admin.inbox.items import OperatorView
+from keyquorum.admin.proposals.items import OperatorView
 from keyquorum_core.joining.documents import CEREMONY, Document
 from keyquorum_runtime.joining.memory import JoiningStore
 

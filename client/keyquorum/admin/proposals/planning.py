@@ -11,13 +11,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum.admin.inbox.declaration import DEVELOPMENT, Declaration, read_declaration
-from keyquorum.admin.inbox.items import OperatorView
-from keyquorum.admin.inbox.old_words import EARLY, without_replaced
-from keyquorum.admin.operators.bulletins import kind_named
-from keyquorum.admin.operators.policies import SETS, load_source
-from keyquorum.admin.operators.releases import minimum_version_after
-from keyquorum.admin.operators.revocations import body_after_rejected
+from keyquorum.admin.documents.bulletins import kind_named
+from keyquorum.admin.policies.sources import SETS, load_source
+from keyquorum.admin.proposals.declaration import DEVELOPMENT, Declaration, read_declaration
+from keyquorum.admin.proposals.items import OperatorView
+from keyquorum.admin.proposals.replaced_requests import EARLY, without_replaced
+from keyquorum.admin.revocations.lists import body_after_rejected
+from keyquorum.admin.rosters.minimum_version import minimum_version_after
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.attestation.inventory import INVENTORY

@@ -38,7 +38,7 @@ def require_open_at_custodians(profile: Path, roster: Roster) -> None:
     """Raises :class:`RefusedError` (``ROSTER``) if a quorum states that another roster has this version.
 
     Without an answer it passes, because operators must be able to sign the roster that ends an outage."""
-    from keyquorum.admin.inbox.custodians import newest_roster
+    from keyquorum.admin.proposals.custodians import newest_roster
 
     stated = newest_roster(profile, roster) if roster.first_roster else None
     _require_open_in_profile(profile, roster)  # the question has made it follow the custodians

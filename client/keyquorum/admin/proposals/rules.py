@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, TypeVar
 
-from keyquorum.admin.inbox.holdings import Holding
+from keyquorum.admin.proposals.holdings import Holding
 from keyquorum_core.attestation.inventory import INVENTORY, InventoryMachine
 from keyquorum_core.attestation.reference import REFERENCE_VALUES, ReferenceValues
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -18,8 +18,8 @@ from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER,
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, PolicyBundle
+from keyquorum_core.policy.early_denials import OF_THE_DATA, Foresight, KnownFacts
 from keyquorum_core.policy.facts import DecidingRole, JobFacts, QuorumFacts, WorkerFacts
-from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, KnownFacts
 from keyquorum_core.policy.lists import warnings_of_unread
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.quorum import Quorum

@@ -13,11 +13,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage, on_its_way
+from keyquorum.admin.documents.lineage import NO_LINEAGE, Lineage, on_its_way
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome, absence_outcome, newest_outcome
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import CommandReport, RequiredOutcome, absence_outcome, newest_outcome
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.changes.agreement import Confirmation, LedgerStatements
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
@@ -29,7 +29,7 @@ from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_b
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
 from keyquorum_core.revocations import changes as changed_entries
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, shown, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, shown, to_verify
 
 _LOG = logging.getLogger("keyquorum")
 _TOPIC = Topic(REVOCATIONS.name)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from keyquorum.cluster.files.keyfiles import read_public_keys
-from keyquorum.cluster.heirs import steps_from
+from keyquorum.cluster.inheritance import steps_from
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of
@@ -22,7 +22,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 from keyquorum_core.revocations import TARGETS, Revocations, require_revocable
 from keyquorum_core.subjects import MAX_FOUND, MAX_TEXT, KnownSubject, find, is_beginning, plain
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, part, shown, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, hint, part, shown, to_verify
 
 _LOG = logging.getLogger("keyquorum")
 

@@ -11,7 +11,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.enrolment import open_card
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import certificates_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 from keyquorum_runtime.tls.certificates import (
     AUTHORITY_DAYS,
     RENEW_BEFORE,

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from keyquorum.admin.operators.releases import minimum_version_after
+from keyquorum.admin.rosters.minimum_version import minimum_version_after
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.encoding.strict_json import kind_of
 from keyquorum_core.errors import MalformedError, Reason, RefusedError

@@ -14,12 +14,12 @@ from typing import Final, Protocol
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 
-from keyquorum.admin.operators.revocations import HeldRevocations
-from keyquorum.admin.operators.rosters import SignedRoster, change_roster, cosign_roster
+from keyquorum.admin.revocations.lists import HeldRevocations
+from keyquorum.admin.rosters.editing import SignedRoster, change_roster, cosign_roster
 from keyquorum.admin.status.cluster import ClusterStatus
+from keyquorum.cluster.change_outcomes import RequiredOutcome
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.report import RequiredOutcome
 from keyquorum_core.crypto.signing import Identity, open_multi
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.register import MAX_AHEAD

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from keyquorum.admin.operators.lineage import own_roster
+from keyquorum.admin.documents.lineage import own_roster
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.crypto.signing import peek_type, set_apart
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError

@@ -3,16 +3,17 @@
 - ``cluster``: which custodians serve, and how many more of them each key can lose
 - ``keys``: the health of all epochs
 - ``health``: the parts of a status
-- ``stated``: what custodians have signed about their health and epochs
-- ``verified``: remembers verified certificates for the next status
+- ``custodian_statements``: what custodians have signed about their health and epochs
+- ``verified_epochs``: remembers verified certificates for the next status
 - ``workers``: the state of workers
 - ``backups``: whether the custodians' backups cover every epoch
-- ``replaced``: the holders of an epoch that may have left copies of its seeds
+- ``replaced_holders``: the holders of an epoch that may have left copies of its seeds
 - ``clocks``: names the machine whose clock is wrong
 - ``erasures``: when retired epochs are erased, and what depends on them
 - ``ineffective_entries``: the entries of signed lists that deny nothing
-- ``prospects``: whether each key, classification, data set, grant and service would work
+- ``readiness``: whether each key, classification, data set, grant and service would work
 - ``calendar``: the calendar as an iCalendar file
-- ``ends``: collects the calendar's entries
+- ``expiries``: collects the calendar's entries
 - ``findings``: problems that need attention
+- ``commands``: the commands
 """

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from keyquorum_core.times import LAST_SECOND
-from keyquorum_runtime.outlook.calendar import CalendarEntry
+from keyquorum_runtime.readiness.calendar import CalendarEntry
 
 _LINE_BYTES: Final = 74
 """RFC 5545 folds lines after 75 bytes, and a continued line begins with a space."""

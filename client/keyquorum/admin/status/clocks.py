@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from keyquorum.admin.status.health import CustodianHealth
-from keyquorum.cluster.asking import CLOCK_SKEW
+from keyquorum.cluster.key_release import CLOCK_SKEW
 from keyquorum.data.key_requests import REQUEST_LIFETIME
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import compared, wrong_clocks
-from keyquorum_runtime.outlook.findings import Finding, Layer
+from keyquorum_runtime.readiness.findings import Finding, Layer
 
 _WHOLE_SECONDS = 2
 """The coordinator reports its time in whole seconds."""

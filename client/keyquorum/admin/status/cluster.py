@@ -11,31 +11,31 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
+from keyquorum.admin.keys.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.backups import BackupHealth, backup_health
 from keyquorum.admin.status.clocks import clock_findings
-from keyquorum.admin.status.ends import calendar_of
+from keyquorum.admin.status.custodian_statements import StatusStatements
+from keyquorum.admin.status.expiries import calendar_of
 from keyquorum.admin.status.findings import dry_run_findings, find, reserve_findings
 from keyquorum.admin.status.health import CustodianHealth, DrillHistory, KeyHealth, LedgerHealth, RosterHealth
 from keyquorum.admin.status.keys import import_is_due, known_to_have_ended, unconfirmed_older
-from keyquorum.admin.status.prospects import Judged, ask, judge
-from keyquorum.admin.status.stated import StatusStatements
-from keyquorum.admin.status.verified import VerifiedEpochs
+from keyquorum.admin.status.readiness import Judged, ask, judge
+from keyquorum.admin.status.verified_epochs import VerifiedEpochs
 from keyquorum.admin.status.workers import WorkerHealth, worker_findings, workers_health
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.files.known_keys import KnownKeys, Unconfirmed
 from keyquorum.cluster.keys import note_predecessors
 from keyquorum.cluster.profile import Profile
-from keyquorum.data.small.stock import levels
 from keyquorum.legacy.protocol import protocol_of
+from keyquorum.secrets.reserve import levels
 from keyquorum_core.errors import KeyquorumError, MalformedError
 from keyquorum_core.operators.previous_rules import previous_rules
 from keyquorum_core.operators.roster import Roster, peek_roster, peek_roster_payload
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.joining.roster_reports import conflict
-from keyquorum_runtime.outlook.calendar import MAX_DELEGATION_ENDS, CalendarEntry, of_expiry, of_roster
-from keyquorum_runtime.outlook.findings import (
+from keyquorum_runtime.readiness.calendar import MAX_DELEGATION_ENDS, CalendarEntry, of_expiry, of_roster
+from keyquorum_runtime.readiness.findings import (
     Finding,
     State,
     admission_findings,
@@ -46,9 +46,9 @@ from keyquorum_runtime.outlook.findings import (
     storage_findings,
     workers_findings,
 )
-from keyquorum_runtime.outlook.prospects import Prospect
-from keyquorum_runtime.outlook.storage import StorageFaults
-from keyquorum_runtime.rpc.claimed import as_unverified, shown
+from keyquorum_runtime.readiness.storage import StorageFaults
+from keyquorum_runtime.readiness.verdicts import Prospect
+from keyquorum_runtime.rpc.unverified import as_unverified, shown
 from keyquorum_runtime.tls.expiry import Expiry, own_expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 

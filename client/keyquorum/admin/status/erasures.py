@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from keyquorum.admin.operators.dependents import Dependent, next_steps
+from keyquorum.admin.keys.dependents import Dependent, next_steps
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum_core.times import LAST_SECOND, utc
-from keyquorum_runtime.outlook.findings import Finding
+from keyquorum_runtime.readiness.findings import Finding
 
 _SOON: Final = 7 * 86400
 _LATE: Final = 86400

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum_core.operators.roster import Roster
-from keyquorum_runtime.outlook.calendar import CalendarEntry, in_order, joined, of_epochs, of_roster
+from keyquorum_runtime.readiness.calendar import CalendarEntry, in_order, joined, of_epochs, of_roster
 
 
 def calendar_of(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 
-from keyquorum.admin.operators.ceremonies import CeremonyRecord
+from keyquorum.admin.keys.ceremonies import CeremonyRecord
 from keyquorum.admin.status.health import (
     CustodianHealth,
     DrillHistory,
@@ -15,14 +15,14 @@ from keyquorum.admin.status.health import (
     RosterHealth,
 )
 from keyquorum.cluster.files.known_keys import Unconfirmed
-from keyquorum.data.small.stock import Level
+from keyquorum.secrets.reserve import Level
 from keyquorum_core.agreement import confirms
 from keyquorum_core.operators.previous_rules import PreviousRule
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import duration, utc
 from keyquorum_runtime.joining.roster_reports import conflict
-from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.findings import (
+from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.findings import (
     Finding,
     Layer,
     in_causal_order,

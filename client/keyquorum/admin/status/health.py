@@ -12,8 +12,8 @@ from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.survival import Survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
-from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.serving import PAUSED, backup_lacks, in_words, is_in_backup, why_not_serving
+from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.serving import PAUSED, backup_lacks, in_words, is_in_backup, why_not_serving
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from keyquorum.admin.status.health import CustodianHealth
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum_core.subjects import INEFFECTIVE_SUBJECT, INEFFECTIVE_WARNING
-from keyquorum_runtime.outlook.findings import Finding
+from keyquorum_runtime.readiness.findings import Finding
 
 
 async def entry_findings(changes: ClusterChanges, custodians: Iterable[CustodianHealth]) -> list[Finding]:

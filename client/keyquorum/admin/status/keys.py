@@ -10,10 +10,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
+from keyquorum.admin.status.custodian_statements import StatusStatements
 from keyquorum.admin.status.findings import idle_findings, key_findings
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth, custodian_health
-from keyquorum.admin.status.replaced import replaced_findings, with_replaced
-from keyquorum.admin.status.stated import StatusStatements
+from keyquorum.admin.status.replaced_holders import replaced_findings, with_replaced
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.held_epochs import EpochList, StatedEpoch
@@ -29,9 +29,9 @@ from keyquorum_core.legacy.epoch_lists import IMPORTED, old_key
 from keyquorum_core.operators.previous_rules import previous_rules
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.outlook.findings import Finding, Layer
-from keyquorum_runtime.outlook.storage import REBUILDING
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.readiness.findings import Finding, Layer
+from keyquorum_runtime.readiness.storage import REBUILDING
+from keyquorum_runtime.rpc.unverified import to_verify
 
 _SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
 _MAX_FETCHED = 100  # epochs; if no quorum answers, the status must not verify every certificate

@@ -14,8 +14,10 @@ from keyquorum.cluster.changes import ClusterChanges, Reading
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.outlook.calendar import CalendarEntry, of_pending
-from keyquorum_runtime.outlook.prospects import (
+from keyquorum_runtime.readiness.calendar import CalendarEntry, of_pending
+from keyquorum_runtime.readiness.storage import StorageFaults
+from keyquorum_runtime.readiness.subjects import MAX_CLASSIFICATIONS
+from keyquorum_runtime.readiness.verdicts import (
     CustodianVerdict,
     DryRuns,
     Prospect,
@@ -23,8 +25,6 @@ from keyquorum_runtime.outlook.prospects import (
     ServedEpoch,
     own_expiries,
 )
-from keyquorum_runtime.outlook.storage import StorageFaults
-from keyquorum_runtime.outlook.subjects import MAX_CLASSIFICATIONS
 
 _PATIENCE_SECONDS: Final = 20.0
 _FEW_VERDICTS: Final = 500

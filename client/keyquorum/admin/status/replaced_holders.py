@@ -12,7 +12,7 @@ from dataclasses import replace
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum.data.uses import some_of
 from keyquorum_core.operators.roster import Roster
-from keyquorum_runtime.outlook.findings import Finding
+from keyquorum_runtime.readiness.findings import Finding
 
 
 def with_replaced(keys: Iterable[KeyHealth], present: Roster, earlier: Mapping[str, Roster]) -> list[KeyHealth]:

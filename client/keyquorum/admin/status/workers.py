@@ -9,9 +9,9 @@ from keyquorum.cluster.connection import ClientConnection
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import utc
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.outlook.findings import Finding
-from keyquorum_runtime.rpc.claimed import shown
+from keyquorum_runtime.readiness.findings import Finding
 from keyquorum_runtime.rpc.errors import from_status
+from keyquorum_runtime.rpc.unverified import shown
 
 _MAX_WORKERS = 100
 _MAX_LISTED = 20_000

@@ -56,7 +56,7 @@ def _profile_file(given: Path | None) -> Path | None:
 def _follow_board(profile: Path) -> None:
     """Pins the newest roster in a profile that has joined. Without the board, the pinned roster stays in use."""
     if has_joined(profile):
-        from keyquorum.admin.inbox.joining import catch_up
+        from keyquorum.admin.proposals.joining import catch_up
 
         try:
             if catch_up(profile):
@@ -68,8 +68,8 @@ def _follow_board(profile: Path) -> None:
 
 def _await_roster(profile: Path) -> None:
     """Gives the custodians time to install it, so that the command does not meet their restart."""
-    from keyquorum.admin.inbox.completion import Completion
-    from keyquorum.admin.inbox.decisions import Inbox
+    from keyquorum.admin.proposals.completion import Completion
+    from keyquorum.admin.proposals.inbox import Inbox
     from keyquorum_runtime.joining.dialogue import wait_for
 
     with suppress(KeyquorumError):  # the command itself says what is wrong

@@ -8,8 +8,8 @@
 - ``authorities``: reads a file of trusted certificate authorities
 - ``streams``: reads and writes a path or an open file
 - ``keyfiles``: key files of owners and operators
-- ``keeper``: holds an unlocked key file for a limited time
-- ``marks``: remembers what was verified before
-- ``ended_epochs``: remembers which epochs take no new data
+- ``key_agent``: holds an unlocked key file for a limited time
+- ``verified_facts``: remembers what was verified before
+- ``closed_epochs``: remembers which epochs take no new data
 - ``known_keys``: remembers the owner's confirmed keys, and where its files are
 """

@@ -145,7 +145,7 @@ def _kept(blob: bytes, passphrase: PassphraseSource) -> LoadedKeys | None:
     is_given = not (passphrase is None or isinstance(passphrase, Prompt)) or os.environ.get(PASSPHRASE_ENVIRONMENT)
     if is_given or sys.platform != "linux":
         return None
-    from keyquorum.cluster.files.keeper.calls import kept
+    from keyquorum.cluster.files.key_agent.calls import kept
 
     return kept(blob)
 

@@ -5,7 +5,7 @@
 - ``http``: reads the ledger's files over HTTP
 - ``verification``: verifies the whole ledger, or what was added to it
 - ``saved_checkpoints``: checkpoints of earlier verifications, also of a log that the current one continues
-- ``decision``: checks that there is no other history of the ledger
+- ``commit_check``: checks that there is no other history of the ledger
 - ``proving``: makes and verifies proofs of single leaves
 - ``job_proofs``: writes proofs of all leaves about one job
 - ``export``: copies the ledger to a folder, for verification offline

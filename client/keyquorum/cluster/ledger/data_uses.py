@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from keyquorum.cluster.ledger.decision import RECENT, look_for_decision
+from keyquorum.cluster.ledger.commit_check import RECENT, look_for_decision
 from keyquorum.cluster.ledger.trust import of_roster, open_source
 from keyquorum.cluster.ledger.verification import CONTINUED, verify_log
 from keyquorum_core.errors import MalformedError, Reason, RefusedError

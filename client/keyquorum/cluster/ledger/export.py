@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum.cluster.ledger.decision import COSIGNED, DECIDED, CommitStatus, find_gap, look_for_decision
+from keyquorum.cluster.ledger.commit_check import COSIGNED, DECIDED, CommitStatus, find_gap, look_for_decision
 from keyquorum.cluster.ledger.source import CHECKPOINT, DirectorySource, LogSource, read_checkpoint, read_name
 from keyquorum.cluster.ledger.verification import (
     QUORUM_SECONDS,

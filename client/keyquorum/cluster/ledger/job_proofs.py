@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from keyquorum.cluster.ledger.decision import find_gap
+from keyquorum.cluster.ledger.commit_check import find_gap
 from keyquorum.cluster.ledger.http import HttpSource
 from keyquorum.cluster.ledger.proving import LoggedEntry, proof_file, prove
 from keyquorum.cluster.ledger.source import LogSource

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from keyquorum_core.leaves.continuation import follow_successor_ledger
-from keyquorum_core.leaves.types import SuccessorLedgerEntry
+from keyquorum_core.entries.successor_ledger import follow_successor_ledger
+from keyquorum_core.entries.types import SuccessorLedgerEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.notes import parse_note

@@ -16,8 +16,8 @@ from typing import Final
 
 from keyquorum.cluster.ledger.source import LogSource, read_checkpoint, read_name
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum_core.entries.types import SuccessorLedgerEntry
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import SuccessorLedgerEntry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import Replay, check_growth, edge_tiles, plan

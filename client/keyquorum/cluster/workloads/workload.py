@@ -37,8 +37,8 @@ from keyquorum_core.workloads import (
 )
 from keyquorum_protos.v1 import workloads_pb2 as pb
 from keyquorum_protos.v1.workloads_pb2_grpc import WorkloadsStub
-from keyquorum_runtime.rpc.claimed import as_unverified, hint
 from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.rpc.unverified import as_unverified, hint
 from keyquorum_runtime.tls.certificates import new_request, self_signed
 from keyquorum_runtime.tls.connections import open_anonymous_channel
 from keyquorum_runtime.tls.pairs import dates_of

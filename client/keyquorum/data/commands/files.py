@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.owners import data_store
 from keyquorum.cli.ui import output, pipes, shorthand
 from keyquorum.cli.ui.bars import bars
+from keyquorum.data.commands import store
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
@@ -95,9 +95,9 @@ def rewrap(
         raise typer.BadParameter("give FILE, or --all with --key. `keyquorum data migrate` moves everything")
     with output.client_of(profile, passphrase_file) as client:
         if source is None:
-            data_store.rewrap_stored(client, key, epoch, to_epoch, as_json)
-        elif data_store.is_stored(source, profile):
-            data_store.show_data_set(client.data_rewrap(str(source), to_epoch=to_epoch), as_json)
+            store.rewrap_stored(client, key, epoch, to_epoch, as_json)
+        elif store.is_stored(source, profile):
+            store.show_data_set(client.data_rewrap(str(source), to_epoch=to_epoch), as_json)
         else:
             with bars() as report:
                 made = client.rewrap(source, to_epoch=to_epoch, progress=report)
@@ -149,9 +149,9 @@ def show(
     """
     from keyquorum.data.encryption import read_header
 
-    if data_store.is_stored(source, profile):
+    if store.is_stored(source, profile):
         with output.client_of(profile, passphrase_file) as client:
-            data_store.show_data_set(client.data_set(str(source)), as_json)
+            store.show_data_set(client.data_set(str(source)), as_json)
     else:
         _show(read_header(source), as_json, verified=False)
 

@@ -118,7 +118,7 @@ def offline(
 
 
 def _check_classification(profile: Path, key: SealingKey, classification: str) -> None:
-    from keyquorum.cluster.files.marks import VerifiedFact
+    from keyquorum.cluster.files.verified_facts import VerifiedFact
     from keyquorum.cluster.profile import load_profile
 
     loaded = load_profile(profile)

@@ -13,7 +13,7 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats.epochs import retained_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
-from keyquorum.data.sealed import opening
+from keyquorum.data.sealed import key_release
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.datasets.body import CommittedBody
@@ -49,7 +49,7 @@ async def encrypt(
     about = describe(to, owner, name, classification, export_control)
     # The caller may delete the original, so first prove that custodians open such data for this owner.
     trial = await asyncio.to_thread(make_header, about, bytes(32), to, owner.identity)
-    await opening.open_header(session, trial, progress, new_data=True)
+    await key_release.open_header(session, trial, progress, new_data=True)
     await session.require_unchanged(to.newest_roster, to.key_id, to.epoch)
     header = await in_thread(lambda report: Sealer(about, to, owner.identity, report).seal(source, sink), progress)
     return DataFile.of(header)
@@ -68,7 +68,7 @@ async def decrypt(
     finally:
         unlocking.cancel()
         await asyncio.gather(unlocking, return_exceptions=True)
-    body_key = await opening.open_header(session, header, progress, granted=True)
+    body_key = await key_release.open_header(session, header, progress, granted=True)
     await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report, digest=header.digest), progress)
     return DataFile.of(header, rewrap_before(epoch))
 
@@ -85,7 +85,7 @@ async def rewrap(
             read_sealed(opened)
             CommittedBody(key, opened)
 
-    moved = await opening.rewrap_header(session, _header_of(found), target.epoch, progress, check_key)
+    moved = await key_release.rewrap_header(session, _header_of(found), target.epoch, progress, check_key)
     await asyncio.to_thread(replace_header, path, moved)
     return DataFile.of(moved, rewrap_before(target))
 
@@ -101,7 +101,7 @@ async def sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
     except RefusedError:
         return None
     try:
-        to = await opening.sealing_key_of(session, epoch)
+        to = await key_release.sealing_key_of(session, epoch)
         to.require_confirmed()
     except KeyquorumError as error:
         if not protocol_of(session.profile.roster).confirms_sealing_keys:

@@ -9,22 +9,22 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from keyquorum.admin.operators.dependents import Dependent, list_dependents
+from keyquorum.admin.keys.dependents import Dependent, list_dependents
 from keyquorum.cluster.backup_cover import backup_cover
 from keyquorum.cluster.files.known_keys import KnownKeys, Location
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
 from keyquorum.data.encryption import describe_own
 from keyquorum.data.file import DataFile
+from keyquorum.data.migration.moves import Moves
+from keyquorum.data.migration.outcome import Migration, MigrationItem
 from keyquorum.data.sealed.sealing import read_sealing_key
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import DataSet
 from keyquorum.data.uses import some_of
-from keyquorum.jobs.services.methods import ServiceMethods
-from keyquorum.jobs.services.record import ServiceRecord
 from keyquorum.legacy.protocol import protocol_of
-from keyquorum.migration.moves import Moves
-from keyquorum.migration.outcome import Migration, MigrationItem
+from keyquorum.services.methods import ServiceMethods
+from keyquorum.services.record import ServiceRecord
 from keyquorum_core.errors import KeyquorumError
 
 _PAUSES: Final = (0.5, 1.5)

@@ -11,15 +11,15 @@ from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data import encryption
 from keyquorum.data.notices import notify
-from keyquorum.data.sealed.opening import fetch_sealing_key
+from keyquorum.data.sealed.key_release import fetch_sealing_key
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import DataSet, stored_id
 from keyquorum.jobs.folders.attachments.packages import wheels_for
-from keyquorum.jobs.grants.named_data import resolve
-from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.methods import ServiceMethods
-from keyquorum.jobs.services.origin import folder_digest
-from keyquorum.jobs.services.record import ServiceRecord
+from keyquorum.services.folder import read_service
+from keyquorum.services.methods import ServiceMethods
+from keyquorum.services.origin import folder_digest
+from keyquorum.services.record import ServiceRecord
+from keyquorum.sharing.grants.named_data import resolve
 from keyquorum_core.encoding.names import SHA256_HEX, read_aloud
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER

@@ -5,6 +5,6 @@
 - ``file``: reads a ``.kqs`` file, and replaces its header
 - ``blocking``: lets a data key's blocking methods ask the custodians
 - ``decrypting``: decrypts a body on all cores
-- ``opening``: gets sealing keys, and the key of the owner's data set from the custodians
+- ``key_release``: gets sealing keys, and the key of the owner's data set from the custodians
 - ``granted``: finds a grant to decrypt
 """

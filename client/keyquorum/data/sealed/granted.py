@@ -7,7 +7,7 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1.sealing_pb2 import ListGrantsRequest
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 
 async def grant_to_decrypt(session: Session, header: DataSetHeader) -> bytes:

@@ -10,8 +10,8 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
-from keyquorum.cluster.asking import gather
-from keyquorum.cluster.heirs import require_own, require_owners_header, require_sealer
+from keyquorum.cluster.inheritance import require_own, require_owners_header, require_sealer
+from keyquorum.cluster.key_release import gather
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
@@ -23,12 +23,12 @@ from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, DataSetParts
 from keyquorum_core.datasets.sealing_key import SHORTEST_SECONDS, SealingKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.job.basics import DATA_PURPOSE
+from keyquorum_core.job.shared_fields import DATA_PURPOSE
 from keyquorum_core.operators.previous_rules import previous_rules
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
 from keyquorum_protos.v1 import sealing_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 _LOG = logging.getLogger("keyquorum")
 

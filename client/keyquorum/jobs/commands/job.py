@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from keyquorum.cli.ui import output, results, shorthand
+from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
+from keyquorum.jobs.commands import result_output
 from keyquorum_core.errors import KeyquorumError, UnavailableError, printable
 from keyquorum_runtime.terminal import durations
 from keyquorum_runtime.terminal.durations import duration_option
@@ -370,13 +371,13 @@ def _finish(client: Client, job: str, out: Path | None, timeout: float | None, a
             found = client.result(job, timeout=timeout, progress=report)
     except JobFailedError as error:
         with error.result:
-            results.explain_failure(error, out, as_json=as_json)
+            result_output.explain_failure(error, out, as_json=as_json)
         raise
     with found:
-        results.warn_if_simulated(found)
-        saved = results.save(found, out) if out is not None else []
+        result_output.warn_if_simulated(found)
+        saved = result_output.save(found, out) if out is not None else []
         if not as_json:
-            results.show(found, saved)
+            result_output.show(found, saved)
         return {
             "job_id": found.job_id,
             "outcome": found.statement.outcome,

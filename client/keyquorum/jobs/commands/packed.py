@@ -12,10 +12,11 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.owners.job import TimeoutOption
-from keyquorum.cli.owners.seal import IdentityOption, OperatorsOption, OutOption, ToOption, offline
-from keyquorum.cli.ui import output, results
+from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
+from keyquorum.data.commands.seal import IdentityOption, OperatorsOption, OutOption, ToOption, offline
+from keyquorum.jobs.commands import result_output
+from keyquorum.jobs.commands.job import TimeoutOption
 
 PackedArgument = Annotated[Path, typer.Argument(metavar="JOB", help="A file from 'job pack'.")]
 JobKeyOption = Annotated[
@@ -139,10 +140,10 @@ def unpack(
     with bars() as report, asyncio.run(packed.unpack(job, result, key.roster, owner, report, job_key)) as found:
         if found.statement.outcome != "completed" or found.exit_code:
             error = JobFailedError(found)
-            results.explain_failure(error, out, as_json=as_json)
+            result_output.explain_failure(error, out, as_json=as_json)
             raise error
-        results.warn_if_simulated(found)
-        saved = results.save(found, out)
+        result_output.warn_if_simulated(found)
+        saved = result_output.save(found, out)
     if not found.decided:
         output.note(
             "warning: the release is in the ledger, but has too few cosignatures to rule out a second history."

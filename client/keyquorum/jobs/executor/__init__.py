@@ -21,4 +21,6 @@
 - ``pool``: the queue of calls, and which job gets the next one
 - ``warm_job``: reaches and verifies one job
 - ``frames``: sends it calls, and reads the answers
+- ``call_digest``: tells whether a repeated call is the same one
+- ``decorator``: submits a call, and waits for its value
 """

@@ -12,17 +12,17 @@ from types import ModuleType, TracebackType
 from typing import Any, Final, ParamSpec, TypeVar
 
 from keyquorum.aio import AsyncClient
-from keyquorum.calls import serving
-from keyquorum.calls.inherited.environment import warn_of_missing
-from keyquorum.calls.job_group import ExecutorSettings, JobGroup, require_count
-from keyquorum.calls.joblib_backend import joblib_backend
-from keyquorum.calls.pickling import inner_function
-from keyquorum.calls.pool import PendingCall
-from keyquorum.calls.program import Invocation, call_each, call_seeded
-from keyquorum.calls.project import Project
-from keyquorum.calls.snapshots import PickledCall, SentValue, ValueSnapshots, seeded_states
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.session import Session
+from keyquorum.jobs.executor import serving
+from keyquorum.jobs.executor.inherited.environment import warn_of_missing
+from keyquorum.jobs.executor.job_group import ExecutorSettings, JobGroup, require_count
+from keyquorum.jobs.executor.joblib_backend import joblib_backend
+from keyquorum.jobs.executor.pickling import inner_function
+from keyquorum.jobs.executor.pool import PendingCall
+from keyquorum.jobs.executor.program import Invocation, call_each, call_seeded
+from keyquorum.jobs.executor.project import Project
+from keyquorum.jobs.executor.snapshots import PickledCall, SentValue, ValueSnapshots, seeded_states
 from keyquorum_core.errors import MalformedError, Reason
 
 P = ParamSpec("P")

@@ -9,14 +9,14 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, NoReturn
 
-from keyquorum.calls import serving
-from keyquorum.calls.pool import AssignedCalls, CallPool, PendingCall, stopped
-from keyquorum.calls.results.printed import Printer
-from keyquorum.calls.serving import HEADER, FrameKind
-from keyquorum.calls.snapshots import PickledCall, SampleWarning, SentValue
-from keyquorum.calls.values import read_error, read_value
-from keyquorum.calls.variables import LARGE_BUFFER, allocate
-from keyquorum.calls.versions import note_differences
+from keyquorum.jobs.executor import serving
+from keyquorum.jobs.executor.pool import AssignedCalls, CallPool, PendingCall, stopped
+from keyquorum.jobs.executor.results.printed import Printer
+from keyquorum.jobs.executor.serving import HEADER, FrameKind
+from keyquorum.jobs.executor.snapshots import PickledCall, SampleWarning, SentValue
+from keyquorum.jobs.executor.values import read_error, read_value
+from keyquorum.jobs.executor.variables import LARGE_BUFFER, allocate
+from keyquorum.jobs.executor.versions import note_differences
 from keyquorum_core.channel import MAX_RECORD
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_runtime.caller.channel import Channel

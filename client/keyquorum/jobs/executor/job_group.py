@@ -19,21 +19,21 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum.aio import AsyncClient
-from keyquorum.calls.frames import JobProcessState
-from keyquorum.calls.function_job import FunctionJob, Packages, program_files
-from keyquorum.calls.pool import CallPool, PendingCall
-from keyquorum.calls.program import PYTHON
-from keyquorum.calls.results.printed import shows_output
-from keyquorum.calls.snapshots import PickledCall, SampleWarning
-from keyquorum.calls.warm_job import WarmJob
 from keyquorum.cluster.arguments import Duration, seconds, words, wrong
 from keyquorum.cluster.session import Session
+from keyquorum.jobs.executor.frames import JobProcessState
+from keyquorum.jobs.executor.function_job import FunctionJob, Packages, program_files
+from keyquorum.jobs.executor.pool import CallPool, PendingCall
+from keyquorum.jobs.executor.program import PYTHON
+from keyquorum.jobs.executor.results.printed import shows_output
+from keyquorum.jobs.executor.snapshots import PickledCall, SampleWarning
+from keyquorum.jobs.executor.warm_job import WarmJob
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
-from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import MAX_LIFETIME, Resources
+from keyquorum_core.job.shared_fields import CHANNEL
 from keyquorum_protos.v1.coordinator_pb2 import DescribeClusterRequest
 from keyquorum_runtime.listeners.tunnel import until_first
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 _LOG = logging.getLogger("keyquorum")
 _MAX_JOBS: Final = 64

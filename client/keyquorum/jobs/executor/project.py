@@ -17,9 +17,9 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final
 
-from keyquorum.calls.inherited.environment import names_read_by
-from keyquorum.calls.inherited.module_state import InitialValues
 from keyquorum.cluster.arguments import wrong
+from keyquorum.jobs.executor.inherited.environment import names_read_by
+from keyquorum.jobs.executor.inherited.module_state import InitialValues
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_runtime.disk.files import read_bytes
 

@@ -22,12 +22,12 @@ from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleT
 from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from keyquorum.calls import variables
-from keyquorum.calls.inherited.environment import names_read_by
-from keyquorum.calls.inherited.library_settings import Settings, changed_settings
-from keyquorum.calls.pickling import CallPickler, RunsAsJob, global_names, is_sent_by_value, pickling
-from keyquorum.calls.project import Project
-from keyquorum.calls.variables import Place
+from keyquorum.jobs.executor import variables
+from keyquorum.jobs.executor.inherited.environment import names_read_by
+from keyquorum.jobs.executor.inherited.library_settings import Settings, changed_settings
+from keyquorum.jobs.executor.pickling import CallPickler, RunsAsJob, global_names, is_sent_by_value, pickling
+from keyquorum.jobs.executor.project import Project
+from keyquorum.jobs.executor.variables import Place
 from keyquorum_core.cache import Cache
 from keyquorum_core.job.file_hash import FileHash
 

@@ -12,13 +12,13 @@ from functools import partial
 from typing import Final
 
 from keyquorum.aio import AsyncClient
-from keyquorum.calls.frames import FrameExchange, JobProcessState
-from keyquorum.calls.pool import AssignedCalls, CallPool, PendingCall
-from keyquorum.calls.results.failures import cause_of, explain, remedy_for
-from keyquorum.calls.serving import LAST_CALL, NUMBER
-from keyquorum.calls.snapshots import PickledCall
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.channel import AttestedChannel, ChannelDialer, Proven
+from keyquorum.jobs.executor.frames import FrameExchange, JobProcessState
+from keyquorum.jobs.executor.pool import AssignedCalls, CallPool, PendingCall
+from keyquorum.jobs.executor.results.failures import cause_of, explain, remedy_for
+from keyquorum.jobs.executor.serving import LAST_CALL, NUMBER
+from keyquorum.jobs.executor.snapshots import PickledCall
 from keyquorum.jobs.job import FINAL_STATES, own_manifest
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
@@ -29,7 +29,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.job.manifest import Manifest, subject
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_protos.v1.coordinator_pb2 import GetJobRequest
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 _LOG = logging.getLogger("keyquorum")
 _FIRST_ATTEMPTS: Final = 120

@@ -25,7 +25,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import DescribeResponse
-from keyquorum_runtime.rpc.claimed import hint
+from keyquorum_runtime.rpc.unverified import hint
 
 _LOG = logging.getLogger("keyquorum")
 _REGION = re.compile("[A-Z]{2}|[a-z0-9-]{2,32}")

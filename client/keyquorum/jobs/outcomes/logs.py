@@ -20,11 +20,11 @@ from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.job.interim import open_piece
+from keyquorum_core.job.live_artifacts import open_piece
 from keyquorum_core.job.ranks import line_start
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 NEXT_ATTEMPT: Final = b"\n[keyquorum: the job was started again]\n"
 UNFINISHED: Final = b"\n[keyquorum: no worker delivered the end of this log]\n"

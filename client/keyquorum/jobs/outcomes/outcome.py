@@ -11,7 +11,7 @@ from keyquorum.jobs.outcomes.verify import OutcomeBytes
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.release.protocol import Receipt
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, to_verify
 
 
 def outcome_from_wire(claimed: UnverifiedValue[pb.Outcome]) -> OutcomeBytes:

@@ -17,6 +17,7 @@ import grpc.aio
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs.outcomes.verify import VerifiedRelease
 from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.entries.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.telemetry import (
     Batch,
@@ -25,14 +26,13 @@ from keyquorum_core.job.telemetry import (
     open_records,
     worker_digest,
 )
-from keyquorum_core.leaves.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.merkle import verify_inclusion
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 _SECONDS = 120.0
 _MOST = 16384

@@ -29,11 +29,10 @@ from typing import NamedTuple
 from keyquorum.cluster.keys import MadeFor
 from keyquorum.jobs.job import own_manifest
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.attestation.unverified_hardware import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.basics import MAX_NODES
 from keyquorum_core.job.manifest import (
     KeyCommitment,
     Manifest,
@@ -43,6 +42,7 @@ from keyquorum_core.job.manifest import (
     open_result,
     subject,
 )
+from keyquorum_core.job.shared_fields import MAX_NODES
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.ledger.merkle import verify_inclusion
 from keyquorum_core.ledger.tlog_proof import TlogProof

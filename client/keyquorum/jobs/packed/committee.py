@@ -20,7 +20,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 
 async def fetch_committee(

@@ -27,7 +27,6 @@ from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.code import exactly
 from keyquorum.jobs.folders.folder import JobFolder
-from keyquorum.jobs.grants.named_data import with_digests
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.outcomes.held import fetch_held
 from keyquorum.jobs.outcomes.outcome import no_statement, outcome_from_wire
@@ -38,6 +37,7 @@ from keyquorum.jobs.packed.sections import Section, framed, read_sections
 from keyquorum.jobs.privacy import with_form
 from keyquorum.jobs.submit import KeyToSeal, prepare
 from keyquorum.jobs.transfer import download, upload
+from keyquorum.sharing.grants.named_data import with_digests
 from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -53,7 +53,7 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.atomic import write_new
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified, hint, to_verify
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, hint, to_verify
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 
 JOB_MAGIC: Final = b"keyquorum-job-v1\n"

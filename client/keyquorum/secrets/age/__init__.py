@@ -2,7 +2,7 @@
 
 - ``recipient``: what encrypts without a network
 - ``stanza``: one sealed file key
-- ``asking``: makes a recipient, and opens a stanza, with the custodians
+- ``key_requests``: makes a recipient, and opens a stanza, with the custodians
 - ``plugin``: age's protocol for plugins
 - ``bech32``: the text form of recipients and identities
 """

@@ -8,11 +8,11 @@ from typing import Final
 from keyquorum.cluster.arguments import Time, unix_time, wrong
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import ClusterChangedError, Session
-from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
-from keyquorum.data.age.stanza import FILE_KEY_BYTES, Stanza
 from keyquorum.data.formats.epochs import retained_epoch
 from keyquorum.data.notices import notify, track
-from keyquorum.data.sealed.opening import open_header, sealing_key_of
+from keyquorum.data.sealed.key_release import open_header, sealing_key_of
+from keyquorum.secrets.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
+from keyquorum.secrets.age.stanza import FILE_KEY_BYTES, Stanza
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.job.data_notice import REGISTER
 

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import IO, Final
 
-from keyquorum.data.age import bech32
-from keyquorum.data.age.recipient import find_recipient
-from keyquorum.data.age.stanza import TYPE, Stanza
+from keyquorum.secrets.age import bech32
+from keyquorum.secrets.age.recipient import find_recipient
+from keyquorum.secrets.age.stanza import TYPE, Stanza
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, printable
 

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Annotated, ClassVar, Final
 
 from keyquorum.cluster.files.profiles import default_profile
-from keyquorum.data.age import bech32
+from keyquorum.secrets.age import bech32
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
 from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE, SealingKey
-from keyquorum_core.encoding.members import JsonRecord, Time, binary, one_of, text
 from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.record_fields import JsonRecord, Time, binary, one_of, text
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.data_notice import recipient_file
 from keyquorum_core.times import moment

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from keyquorum.data.age.recipient import RecipientFile
+from keyquorum.secrets.age.recipient import RecipientFile
 from keyquorum_core.datasets.header import DataSetDescription, SealedBodyKey, seal_key
 from keyquorum_core.datasets.sealing_key import MAX_SEEDS, SealingKey
 from keyquorum_core.encoding.names import KEY_ID

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.owners.secret import ClassificationOption, ExportOption
 from keyquorum.cli.ui import output, shorthand
+from keyquorum.secrets.commands.secret import ClassificationOption, ExportOption
 
 
 def recipient(
@@ -53,7 +53,7 @@ def identity(profile: output.ProfileOption = None, as_json: output.JsonOption = 
 
     The identity only names your profile, and contains no secret.
     """
-    from keyquorum.data.age.plugin import identity_of
+    from keyquorum.secrets.age.plugin import identity_of
 
     text = identity_of("" if profile is None else str(profile.absolute()))
     if as_json:

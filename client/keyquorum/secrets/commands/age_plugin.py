@@ -8,8 +8,8 @@ import time
 from functools import partial
 from pathlib import Path
 
-from keyquorum.data.age.plugin import AgeConversation, unwrap, wrap
-from keyquorum.data.age.stanza import Stanza
+from keyquorum.secrets.age.plugin import AgeConversation, unwrap, wrap
+from keyquorum.secrets.age.stanza import Stanza
 from keyquorum_core.errors import KeyquorumError
 
 

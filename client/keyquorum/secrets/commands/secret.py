@@ -20,8 +20,8 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 
 if TYPE_CHECKING:
     from keyquorum.cluster.ledger.data_uses import EpochUse
-    from keyquorum.data.small.blocking import Cipher
-    from keyquorum.data.small.epochs import CipherState
+    from keyquorum.secrets.blocking import Cipher
+    from keyquorum.secrets.epochs import CipherState
     from keyquorum.sync import Client
 
 _NAME = "secrets"
@@ -107,7 +107,7 @@ def rewrap(
 
     The result has the same format as INPUT: binary, base64, or the gateway's.
     """
-    from keyquorum.cli.operators.key import backups_of
+    from keyquorum.admin.keys.commands.key import backups_of
 
     ciphertext, form = _read_ciphertext(source)
     with output.client_of(profile, passphrase_file) as client:
@@ -354,7 +354,7 @@ def _read(source: Path) -> bytes:
 
 def _read_ciphertext(source: Path) -> tuple[bytes, _Form]:
     """The ciphertext, and the form in which it came."""
-    from keyquorum.data.small.vault_form import ciphertext_text, read_ciphertext
+    from keyquorum.secrets.vault_form import ciphertext_text, read_ciphertext
 
     data = _read(source)
     joined = b"".join(data.split())

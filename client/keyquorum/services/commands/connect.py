@@ -36,8 +36,8 @@ def connect(
     You do not need a profile. Each connection first verifies the machine's attestation, and is then encrypted end to
     end.
     """
-    from keyquorum.jobs.services.forwarding import Forwarder
-    from keyquorum.jobs.services.public_file import PublicFile
+    from keyquorum.services.forwarding import Forwarder
+    from keyquorum.services.public_file import PublicFile
 
     public = PublicFile.parse(read_bytes(file, "the service's public file", PublicFile.MAX_BYTES).strip())
     host, port = parse_address(listen, "--listen")
@@ -74,7 +74,7 @@ def _note_failure(error: KeyquorumError) -> None:
 
 
 def _show(proven: Proven, *, as_json: bool) -> None:
-    from keyquorum.jobs.approvals.requests import code_lines
+    from keyquorum.sharing.approvals.requests import code_lines
 
     manifest, worker = proven.manifest, proven.worker
     is_public = not manifest.options.private

@@ -13,7 +13,7 @@ from keyquorum.cli.ui.bars import bars
 from keyquorum_runtime.disk.outputs import replace_output
 
 if TYPE_CHECKING:
-    from keyquorum.jobs.services.record import ServiceRecord
+    from keyquorum.services.record import ServiceRecord
     from keyquorum.sync import Client
 
 

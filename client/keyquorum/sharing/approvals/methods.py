@@ -11,13 +11,13 @@ from itertools import count
 from typing import Final
 
 from keyquorum.cluster.arguments import JobId, Time, job_id_of, unix_time, words, wrong
+from keyquorum.cluster.change_outcomes import CommandReport, RequiredOutcome
 from keyquorum.cluster.changes import ClusterChanges
-from keyquorum.cluster.heirs import steps_of
-from keyquorum.cluster.report import CommandReport, RequiredOutcome
+from keyquorum.cluster.inheritance import steps_of
 from keyquorum.cluster.session import Session
-from keyquorum.jobs.approvals.requests import ApprovalRecord, VerifiedApprovalRequest, no_such_request, open_request
 from keyquorum.jobs.methods import JobMethods
 from keyquorum.legacy.protocol import protocol_of
+from keyquorum.sharing.approvals.requests import ApprovalRecord, VerifiedApprovalRequest, no_such_request, open_request
 from keyquorum_core.changes.approvals import (
     APPROVED,
     MAX_APPROVERS,

@@ -11,8 +11,8 @@ from typing import Final, Literal
 from keyquorum_core.changes.approvals import APPROVED, REFUSED, REPLACED, ApprovalRequest
 from keyquorum_core.changes.owners import open_owners
 from keyquorum_core.crypto.delegate import Delegate
-from keyquorum_core.encoding.members import write_given, write_members
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
+from keyquorum_core.encoding.record_fields import write_given, write_members
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.release.key_request import KeyRequest, parse_request

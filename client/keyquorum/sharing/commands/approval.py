@@ -11,7 +11,7 @@ import typer
 from keyquorum.cli.ui import output
 
 if TYPE_CHECKING:
-    from keyquorum.jobs.approvals.requests import ApprovalRecord
+    from keyquorum.sharing.approvals.requests import ApprovalRecord
 
 
 def ask(
@@ -99,7 +99,7 @@ def decide(
 
 def _show_first(records: Sequence[ApprovalRecord], digests: Sequence[str]) -> None:
     """Shows the requests before the prompt for the passphrase. Scripts read standard output."""
-    from keyquorum.jobs.approvals.requests import no_such_request
+    from keyquorum.sharing.approvals.requests import no_such_request
     from keyquorum_core.encoding.names import SHA256_HEX, check
 
     listed = {each.digest: each for each in records}

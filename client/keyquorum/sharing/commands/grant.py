@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.owners.grant_limits import output_limit
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.lists import by_name, words
+from keyquorum.sharing.commands.grant_limits import output_limit
 
 LegacyOption = Annotated[
     bool | None,
@@ -115,7 +115,7 @@ def digest(
 
 def list_grants(profile: output.ProfileOption = None, as_json: output.JsonOption = False) -> None:
     """List the grants from you and to you."""
-    from keyquorum.jobs.grants.transferred import NEEDS_SIGNATURE
+    from keyquorum.sharing.grants.transferred import NEEDS_SIGNATURE
 
     with output.client_of(profile, None) as client:
         found = client.grants()

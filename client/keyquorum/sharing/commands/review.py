@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.owners.grant_limits import output_limit
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.lists import by_name
+from keyquorum.sharing.commands.grant_limits import output_limit
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
-    from keyquorum.jobs.reviews.items import Review
+    from keyquorum.sharing.reviews.items import Review
     from keyquorum.sync import Client
 
 

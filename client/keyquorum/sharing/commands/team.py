@@ -11,7 +11,7 @@ from keyquorum.cli.ui import output
 from keyquorum.cli.ui.lists import words
 
 if TYPE_CHECKING:
-    from keyquorum.jobs.teams.record import DelegationRecord
+    from keyquorum.sharing.teams.record import DelegationRecord
 
 NameArgument = Annotated[str, typer.Argument(help="A person's name as an owner, or your name for some workloads.")]
 
@@ -134,7 +134,7 @@ def profile_for(
     as_json: output.JsonOption = False,
 ) -> None:
     """Write a profile for workloads. It has no secret, so it can be in a repository or an image."""
-    from keyquorum.jobs.teams.workload_profile import write_profile
+    from keyquorum.sharing.teams.workload_profile import write_profile
     from keyquorum_core.errors import Reason, StateError
     from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience
 

@@ -12,7 +12,7 @@ from keyquorum.cli.ui import output
 from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
-    from keyquorum.admin.transfers import TransferRecord
+    from keyquorum.sharing.transfers import TransferRecord
     from keyquorum.sync import Client
 
 _Owner = Annotated[

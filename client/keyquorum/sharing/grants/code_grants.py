@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import suppress
 
-from keyquorum.cluster.heirs import has_held
+from keyquorum.cluster.inheritance import has_held
 from keyquorum.cluster.session import Session
-from keyquorum.jobs.grants.named_data import find_data, stored_grants
+from keyquorum.sharing.grants.named_data import find_data, stored_grants
 from keyquorum_core.datasets.grant import Grant, needs_grant
 from keyquorum_core.errors import RefusedError
 from keyquorum_protos.v1.sealing_pb2 import StoredGrant

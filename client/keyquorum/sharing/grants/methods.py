@@ -13,14 +13,16 @@ from pathlib import Path
 
 from keyquorum.cluster.arguments import Time, unix_time, words, wrong
 from keyquorum.cluster.files.keyfiles import read_public_keys
-from keyquorum.cluster.heirs import require_own
+from keyquorum.cluster.inheritance import require_own
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import DataSetChanges, revocation_report
+from keyquorum.data.ledger_changes import DataSetChanges, revocation_report
 from keyquorum.jobs.folders.code import code_of, exactly
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
 from keyquorum.jobs.folders.settings import JobSettings
-from keyquorum.jobs.grants.named_data import (
+from keyquorum.legacy.protocol import protocol_of
+from keyquorum.legacy.receipts import revoke_grant
+from keyquorum.sharing.grants.named_data import (
     GrantRecord,
     find_data,
     grants_after,
@@ -28,9 +30,7 @@ from keyquorum.jobs.grants.named_data import (
     resolve,
     stored_grants,
 )
-from keyquorum.jobs.grants.transferred import suspended_rights
-from keyquorum.legacy.protocol import protocol_of
-from keyquorum.legacy.receipts import revoke_grant
+from keyquorum.sharing.grants.transferred import suspended_rights
 from keyquorum_core.datasets.code import code_digest, is_complete
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
@@ -39,7 +39,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.bundle_names import check_name
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import sealing_pb2
-from keyquorum_runtime.rpc.claimed import ignored
+from keyquorum_runtime.rpc.unverified import ignored
 
 _ID = re.compile("[0-9a-f]{32}")
 _LOG = logging.getLogger("keyquorum")

@@ -6,17 +6,17 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from keyquorum.cluster.heirs import require_own, require_owners_header
+from keyquorum.cluster.inheritance import require_own, require_owners_header
 from keyquorum.cluster.session import Session
-from keyquorum.data.meaning import require_meant
+from keyquorum.data.name_resolution import require_meant
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.encoding.members import write_members
 from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_protos.v1 import sealing_pb2 as pb
-from keyquorum_runtime.rpc.claimed import shown, to_verify
+from keyquorum_runtime.rpc.unverified import shown, to_verify
 
 
 @dataclass(frozen=True, slots=True)

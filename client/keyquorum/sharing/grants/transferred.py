@@ -36,7 +36,7 @@ async def suspended_rights(session: Session, owners: Collection[str], *, counts_
 
     The custodians judge them only if one of these ``owners`` was ever transferred, if history is missing, or if a grant
     ``counts_runs`` and a later roster may have replaced the ledger."""
-    from keyquorum_runtime.outlook.prospects import DryRuns
+    from keyquorum_runtime.readiness.verdicts import DryRuns
 
     changes = session.changes("owner")
     transfers = [transferred(owner) for owner in sorted(owners)]

@@ -12,10 +12,10 @@ from typing import Final, Self
 
 from keyquorum.cluster.files.placing import place
 from keyquorum.jobs.outcomes.results import ResultFiles
-from keyquorum.jobs.reviews.code import sha256_of
+from keyquorum.sharing.reviews.code import sha256_of
 from keyquorum_core.datasets.request import GRANTED, GrantRequest, Terms
 from keyquorum_core.datasets.review import Lock
-from keyquorum_core.encoding.members import write_given, write_members
+from keyquorum_core.encoding.record_fields import write_given, write_members
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.manifest import Manifest

@@ -9,7 +9,7 @@ from keyquorum_core.datasets.request import Mailbox
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1.reviews_pb2 import ReviewDocument
 from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsStub
-from keyquorum_runtime.rpc.claimed import ignored
+from keyquorum_runtime.rpc.unverified import ignored
 
 
 async def publish_mailbox(session: Session) -> None:

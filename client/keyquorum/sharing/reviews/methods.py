@@ -20,21 +20,21 @@ from keyquorum.cluster.ledger.data_uses import DataUse, find_uses
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
 from keyquorum.cluster.team import require_still_delegated
-from keyquorum.data.listing import DataSetChanges
-from keyquorum.data.mailbox import publish_mailbox
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.code import exactly
 from keyquorum.jobs.folders.folder import read_folder
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.grants.named_data import find_data, resolve
 from keyquorum.jobs.outcomes.held import download_held, open_held
 from keyquorum.jobs.outcomes.outcome import outcome_from_wire
 from keyquorum.jobs.outcomes.results import ResultFiles
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome, verify_outcome
-from keyquorum.jobs.reviews.code import read_code, write_code
-from keyquorum.jobs.reviews.items import Review, ReviewItem, describe_request, visible
 from keyquorum.jobs.submit import prepare
 from keyquorum.legacy.protocol import protocol_of
+from keyquorum.sharing.grants.methods import GrantMethods
+from keyquorum.sharing.grants.named_data import find_data, resolve
+from keyquorum.sharing.reviews.code import read_code, write_code
+from keyquorum.sharing.reviews.items import Review, ReviewItem, describe_request, visible
+from keyquorum.sharing.reviews.mailbox import publish_mailbox
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import JobCode
 from keyquorum_core.datasets.grant import REQUEST_SKEW, Grant
@@ -49,7 +49,7 @@ from keyquorum_core.times import duration
 from keyquorum_protos.v1 import reviews_pb2 as pb
 from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsStub
 from keyquorum_runtime.disk.atomic import replace_file
-from keyquorum_runtime.rpc.claimed import hint, ignored, to_verify
+from keyquorum_runtime.rpc.unverified import hint, ignored, to_verify
 
 if TYPE_CHECKING:
     from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsAsyncStub

@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 
 from keyquorum.cluster.arguments import Time, unix_time, words, wrong
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import DataSetChanges
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.teams.record import DelegationRecord, record_of
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.legacy.protocol import protocol_of
+from keyquorum.sharing.grants.methods import GrantMethods
+from keyquorum.sharing.teams.record import DelegationRecord, record_of
 from keyquorum_core.changes.delegations import ACTIONS, SUBMIT, Delegation, only_the_teams_key
 from keyquorum_core.encoding.names import PRINCIPAL, check, normalise_name
 from keyquorum_core.errors import Reason, StateError

@@ -4,7 +4,7 @@
 - ``takeover``: when one of several coordinators resumes a ceremony
 - ``driver``: the common part of all kinds
 - ``make``: *generate* and *rotate*
-- ``ahead``: saves round trips to a distant custodian
+- ``pipelining``: saves round trips to a distant custodian
 - ``rebuild``: *repair* and *replace*
 - ``destroy``: *destroy*
 - ``scheduled_plans``: plans that a key's own policy orders

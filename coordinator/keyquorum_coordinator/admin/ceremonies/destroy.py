@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyDriver, CeremonyProgress, is_refusal, parse
+from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver, CeremonyProgress, is_refusal, parse
 from keyquorum_coordinator.custodians.connection import CustodianLink
-from keyquorum_coordinator.storage.data_tables import NoticeRow
+from keyquorum_coordinator.data.tables import NoticeRow
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.ceremony.destroy import (
     DESTRUCTION_RECEIPT_TYPE,
     Consent,
@@ -156,7 +156,7 @@ class DestroyDriver(CeremonyDriver):
 def mark_destroyed(session: Session, key_id: str, epoch: int, now: int) -> None:
     session.execute(update(KeyRow).filter_by(key_id=key_id, epoch=epoch).values(state="destroyed", ended_at=now))
     for ceremony_id in session.scalars(select(KeyRow.ceremony_id).filter_by(key_id=key_id, epoch=epoch)).all():
-        things.changed(session, things.EPOCH, ceremony_id)
+        durable_objects.changed(session, durable_objects.EPOCH, ceremony_id)
     session.execute(delete(StaleRow).filter_by(key_id=key_id, epoch=epoch))
     session.execute(delete(NoticeRow).filter_by(key_id=key_id, epoch=epoch))
 

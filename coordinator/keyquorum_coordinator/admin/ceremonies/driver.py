@@ -31,16 +31,16 @@ from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import CeremonyAnswerRow, CeremonyRow, Database
 from keyquorum_coordinator.storage.errors import dump_error
-from keyquorum_coordinator.storage.plain import within
-from keyquorum_core.causes import grouped
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, POSITIONS, CeremonyStep, phase
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import open_envelope
+from keyquorum_core.entries.types import NOTHING, Ceremony
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.leaves.types import NOTHING, Ceremony
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.refusal_causes import grouped
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger

@@ -13,17 +13,17 @@ from itertools import islice, pairwise
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.destroy import mark_destroyed
-from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch
+from keyquorum_coordinator.admin.ceremonies.destroy import mark_destroyed
+from keyquorum_coordinator.admin.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager, KeyEpoch
+from keyquorum_coordinator.admin.keys.certificates import fetch_certificate
+from keyquorum_coordinator.admin.keys.epochs import store_epoch
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.data.kept_headers import may_be_erased
-from keyquorum_coordinator.keys.certificates import fetch_certificate
-from keyquorum_coordinator.keys.epochs import store_epoch
+from keyquorum_coordinator.data.retained_headers import may_be_erased
 from keyquorum_coordinator.ledger.contents import ChangeContents, follows, unpadded
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate

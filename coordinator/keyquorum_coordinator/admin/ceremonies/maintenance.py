@@ -21,13 +21,13 @@ from typing import ClassVar
 import grpc.aio
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.learning import Learning
-from keyquorum_coordinator.ceremonies.lost_epochs import LostEpochs
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch, Spared, nothing_spared
-from keyquorum_coordinator.ceremonies.scheduled_plans import CertifiedEpoch, policy_plan, read_certificate
+from keyquorum_coordinator.admin.ceremonies.learning import Learning
+from keyquorum_coordinator.admin.ceremonies.lost_epochs import LostEpochs
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager, KeyEpoch, Spared, nothing_spared
+from keyquorum_coordinator.admin.ceremonies.scheduled_plans import CertifiedEpoch, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.data.kept_headers import is_needed_by_a_service
 from keyquorum_coordinator.data.notices import NoticeRelay
+from keyquorum_coordinator.data.retained_headers import is_needed_by_a_service
 from keyquorum_coordinator.ledger.restoring.rejoin import RejoinRelay
 from keyquorum_coordinator.storage.database import Database, KeyRow, RosterRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters

@@ -1,8 +1,8 @@
 """Drives *generate* and *rotate*: propose, share, deliver, confirm, activate.
 
 Each step asks all participants at the same time, and a distant one sooner (:mod:`ahead`). A rotation continues without
-custodians that can't be reached or lack the previous epoch, if the others can decide (:mod:`keyquorum_core.deciding`)
-and the key's policy allows it. Those custodians are then *stale*.
+custodians that can't be reached or lack the previous epoch, if the others can decide
+(:mod:`keyquorum_core.commit_quorums`) and the key's policy allows it. Those custodians are then *stale*.
 
 The coordinator verifies the signatures on the certificate. It verifies those on other statements only after a failure,
 to name the custodian at fault.
@@ -26,8 +26,7 @@ import grpc.aio
 from google.protobuf.message import Message
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.ahead import Ahead, distant
-from keyquorum_coordinator.ceremonies.driver import (
+from keyquorum_coordinator.admin.ceremonies.driver import (
     GRACE,
     CeremonyDriver,
     CeremonyProgress,
@@ -36,10 +35,11 @@ from keyquorum_coordinator.ceremonies.driver import (
     parse,
     stopped,
 )
+from keyquorum_coordinator.admin.ceremonies.pipelining import Ahead, distant
+from keyquorum_coordinator.admin.keys.epochs import store_epoch
 from keyquorum_coordinator.custodians.connection import CustodianLink
-from keyquorum_coordinator.keys.epochs import store_epoch
 from keyquorum_coordinator.storage.database import StaleRow
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.checks import check_commitments, check_present, check_signed
 from keyquorum_core.ceremony.make import (

@@ -17,19 +17,19 @@ from typing import ClassVar, Final
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.admin.ceremonies.destroy import DestroyDriver
+from keyquorum_coordinator.admin.ceremonies.driver import ENDED, CeremonyDriver, CeremonyProgress, OvertakenError
+from keyquorum_coordinator.admin.ceremonies.make import MakeDriver
+from keyquorum_coordinator.admin.ceremonies.rebuild import RebuildDriver
+from keyquorum_coordinator.admin.ceremonies.takeover import Takeover
 from keyquorum_coordinator.background import BackgroundTask
-from keyquorum_coordinator.ceremonies.destroy import DestroyDriver
-from keyquorum_coordinator.ceremonies.driver import ENDED, CeremonyDriver, CeremonyProgress, OvertakenError
-from keyquorum_coordinator.ceremonies.make import MakeDriver
-from keyquorum_coordinator.ceremonies.rebuild import RebuildDriver
-from keyquorum_coordinator.ceremonies.takeover import Takeover
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, JobRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.errors import load_error
-from keyquorum_coordinator.storage.plain import SqlTransaction, within
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, within
 from keyquorum_coordinator.storage.rosters import keep_roster, later_digests
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import PLAN_TYPE, SHORT_PLAN, CeremonyPlan, OrderedPlan, check_plan, open_plan

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import (
+from keyquorum_coordinator.admin.ceremonies.driver import (
     CeremonyDriver,
     CeremonyProgress,
     OvertakenError,
@@ -24,8 +24,8 @@ from keyquorum_coordinator.ceremonies.driver import (
     parse,
     stopped,
 )
+from keyquorum_coordinator.admin.keys.certificates import fetch_certificate
 from keyquorum_coordinator.custodians.connection import CustodianLink
-from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.certified import peek_certificate

@@ -14,7 +14,7 @@ from typing import Final
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import ENDED
+from keyquorum_coordinator.admin.ceremonies.driver import ENDED
 from keyquorum_coordinator.storage.database import CeremonyRow, Database
 from keyquorum_core.ceremony.states import POSITIONS, CeremonyKind, CeremonyStep
 from keyquorum_core.errors import KeyquorumError

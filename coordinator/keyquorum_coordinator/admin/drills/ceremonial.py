@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
 
-from keyquorum_coordinator.drills.probing import CanaryProbe
-from keyquorum_coordinator.drills.rehearsal import Rehearsal
+from keyquorum_coordinator.admin.drills.probing import CanaryProbe
+from keyquorum_coordinator.admin.drills.rehearsal import Rehearsal
 from keyquorum_core.ceremony.plan import CeremonyPlan, unsigned_plan
 from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 
 import grpc.aio
 
-from keyquorum_coordinator.drills.probing import LIFETIME, SKEW
-from keyquorum_coordinator.drills.rehearsal import Rehearsal
+from keyquorum_coordinator.admin.drills.probing import LIFETIME, SKEW
+from keyquorum_coordinator.admin.drills.rehearsal import Rehearsal
 from keyquorum_core.attestation.binding import report_data
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, WindowNonce
-from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.attestation.unverified_hardware import claims_development
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError

@@ -16,27 +16,27 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_coordinator.background import BackgroundTask
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
-from keyquorum_coordinator.config import DrillSettings
-from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.drills import store
-from keyquorum_coordinator.drills.ceremonial import coordinator_loss, repair, restore, rotation
-from keyquorum_coordinator.drills.defences import (
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.drills import store
+from keyquorum_coordinator.admin.drills.ceremonial import coordinator_loss, repair, restore, rotation
+from keyquorum_coordinator.admin.drills.defences import (
     check_documents,
     forged_evidence,
     missing_documents,
     revocation,
     split_view,
 )
-from keyquorum_coordinator.drills.firmware import firmware
-from keyquorum_coordinator.drills.outages import custodian_loss, lying_custodian, slow_custodian
-from keyquorum_coordinator.drills.probing import Prober
-from keyquorum_coordinator.drills.rehearsal import FAULT_SECONDS, Order, Rehearsal, Tools, reinstate_everywhere
+from keyquorum_coordinator.admin.drills.firmware import firmware
+from keyquorum_coordinator.admin.drills.outages import custodian_loss, lying_custodian, slow_custodian
+from keyquorum_coordinator.admin.drills.probing import Prober
+from keyquorum_coordinator.admin.drills.rehearsal import FAULT_SECONDS, Order, Rehearsal, Tools, reinstate_everywhere
+from keyquorum_coordinator.admin.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
+from keyquorum_coordinator.background import BackgroundTask
+from keyquorum_coordinator.config import DrillSettings
+from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
@@ -56,6 +56,7 @@ from keyquorum_core.drill_report import (
     Moment,
 )
 from keyquorum_core.encoding.names import KEY_ID, check
+from keyquorum_core.entries.types import DrillEntry
 from keyquorum_core.errors import (
     KeyquorumError,
     MalformedError,
@@ -65,7 +66,6 @@ from keyquorum_core.errors import (
     UnavailableError,
     failure,
 )
-from keyquorum_core.leaves.types import DrillEntry
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import JobFacts

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 
 import grpc.aio
 
-from keyquorum_coordinator.drills.defences import current_nonces
-from keyquorum_coordinator.drills.rehearsal import Rehearsal
+from keyquorum_coordinator.admin.drills.defences import current_nonces
+from keyquorum_coordinator.admin.drills.rehearsal import Rehearsal
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem
 from keyquorum_core.attestation.sev_snp.products import Product

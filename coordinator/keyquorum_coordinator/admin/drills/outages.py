@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+from keyquorum_coordinator.admin.drills.probing import CanaryProbe
+from keyquorum_coordinator.admin.drills.rehearsal import Rehearsal
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import CustodianLink
-from keyquorum_coordinator.drills.probing import CanaryProbe
-from keyquorum_coordinator.drills.rehearsal import Rehearsal
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import duration
 

@@ -16,12 +16,12 @@ from dataclasses import dataclass, field
 
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, admit_key_request
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
-from keyquorum_coordinator.jobs.stored.leaves import denial_of_release
+from keyquorum_coordinator.jobs.stored.ledger_entries import denial_of_release
 from keyquorum_coordinator.ledger.outbox import Outbox
 from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.entries.types import custodian_decision_point
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.leaves.types import custodian_decision_point
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import JobFacts

@@ -15,12 +15,12 @@ from dataclasses import dataclass
 
 import grpc.aio
 
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch
-from keyquorum_coordinator.ceremonies.scheduled_plans import policy_plan, read_certificate
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager, KeyEpoch
+from keyquorum_coordinator.admin.ceremonies.scheduled_plans import policy_plan, read_certificate
+from keyquorum_coordinator.admin.drills.probing import CanaryProbe, Derived, Prober
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.drills.probing import CanaryProbe, Derived, Prober
 from keyquorum_coordinator.jobs.releasing.releases import ReleaseRunner
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan

@@ -7,9 +7,9 @@ import secrets
 from collections.abc import Callable, Mapping
 from contextlib import aclosing
 
-from keyquorum_coordinator.drills.engine import DrillEngine
-from keyquorum_coordinator.drills.rehearsal import Order
-from keyquorum_coordinator.drills.store import KindRecord
+from keyquorum_coordinator.admin.drills.engine import DrillEngine
+from keyquorum_coordinator.admin.drills.rehearsal import Order
+from keyquorum_coordinator.admin.drills.store import KindRecord
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.system.logs import logger
 

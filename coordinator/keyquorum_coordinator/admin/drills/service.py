@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
-from keyquorum_coordinator.drills.engine import DrillEngine, TimelineEvent
-from keyquorum_coordinator.drills.rehearsal import Order
-from keyquorum_coordinator.drills.store import KindRecord
+from keyquorum_coordinator.admin.drills.engine import DrillEngine, TimelineEvent
+from keyquorum_coordinator.admin.drills.rehearsal import Order
+from keyquorum_coordinator.admin.drills.store import KindRecord
 from keyquorum_core.drill_report import ABOUT, FULL, NAMES
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.v1 import drills_pb2_grpc as rpc

@@ -15,12 +15,12 @@ from sqlalchemy import Select, func, select, update
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.drills.rehearsal import Order
+from keyquorum_coordinator.admin.drills.rehearsal import Order
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import DrillPartRow, DrillRow
 from keyquorum_core.drill_report import FULL, DrillOutcome, DrillReport
+from keyquorum_core.entries.types import DrillEntry
 from keyquorum_core.errors import Reason, StateError
-from keyquorum_core.leaves.types import DrillEntry
 from keyquorum_core.times import duration
 
 LEASE_SECONDS: Final = 10

@@ -11,8 +11,8 @@ from sqlalchemy import select
 
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.storage.database import Database, KeyRow
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.plain import SqlTransaction, look_up
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, look_up
 from keyquorum_core.ceremony.make import EpochCertificate
 
 EPOCH_STATES = ("active", "retired", "destroyed")
@@ -35,7 +35,7 @@ def store_epoch(database: SqlTransaction, envelope: bytes, found: EpochCertifica
     A state never moves backwards, because a custodian can delay a certificate until its epoch is destroyed."""
     plan = found.plan
     database.execute(_STORE, (plan.key_id, plan.epoch, envelope, found.digest, plan.ceremony_id, plan.created_at))
-    things.changed(database, things.EPOCH, plan.ceremony_id)
+    durable_objects.changed(database, durable_objects.EPOCH, plan.ceremony_id)
     retire_earlier(database, plan.key_id, now)
     ((state,),) = database.execute(_STATE, (plan.key_id, plan.epoch)).fetchall()
     return str(state)
@@ -45,7 +45,7 @@ def retire_earlier(database: SqlTransaction, key_id: str, now: int) -> None:
     """Only a key's newest epoch is active."""
     ((newest,),) = database.execute(_NEWEST, (key_id,)).fetchall()
     for (ceremony_id,) in database.execute(_RETIRING, (key_id, newest)).fetchall():
-        things.changed(database, things.EPOCH, ceremony_id)
+        durable_objects.changed(database, durable_objects.EPOCH, ceremony_id)
     database.execute(_RETIRE, (now, key_id, newest))
 
 

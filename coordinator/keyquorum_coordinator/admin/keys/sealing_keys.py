@@ -14,11 +14,11 @@ import grpc.aio
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.admin.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.data.sealing_tables import EndorsementRow
 from keyquorum_coordinator.storage.database import Database, KeyRow, RosterRow
 from keyquorum_coordinator.storage.rosters import stored_previous_rules
-from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
 from keyquorum_core.datasets.sealing_key import SealingKey, SealingKeyEndorsement, assemble
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Quorum

@@ -19,18 +19,18 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator import __version__
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager, KeyEpoch
+from keyquorum_coordinator.admin.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.admin.status.dry_runs import DryRunClient
 from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.messages import ceremony_message, health_messages
-from keyquorum_coordinator.api.outlook import DryRunClient
 from keyquorum_coordinator.background import SharedComputation
 from keyquorum_coordinator.backup.create import last_backup
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager, KeyEpoch
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
-from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_coordinator.ledger.team_ends import DelegationExpiries
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
+from keyquorum_coordinator.sharing.delegation_expiries import DelegationExpiries
 from keyquorum_coordinator.storage.database import Database, QuarantineRow
 from keyquorum_coordinator.storage.rosters import stored_previous_rules
 from keyquorum_core.changes.agreement import LedgerStatements
@@ -40,7 +40,7 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2, drills_pb2
-from keyquorum_runtime.outlook.calendar import (
+from keyquorum_runtime.readiness.calendar import (
     CalendarEntry,
     joined,
     messages,
@@ -49,7 +49,9 @@ from keyquorum_runtime.outlook.calendar import (
     of_pending,
     of_roster,
 )
-from keyquorum_runtime.outlook.prospects import (
+from keyquorum_runtime.readiness.serving import backup_lacks, in_words, is_in_backup, why_not_serving
+from keyquorum_runtime.readiness.storage import StorageFaults
+from keyquorum_runtime.readiness.verdicts import (
     CustodianVerdict,
     DryRuns,
     Prospect,
@@ -57,8 +59,6 @@ from keyquorum_runtime.outlook.prospects import (
     ServedEpoch,
     own_expiries,
 )
-from keyquorum_runtime.outlook.serving import backup_lacks, in_words, is_in_backup, why_not_serving
-from keyquorum_runtime.outlook.storage import StorageFaults
 
 _MAX_DESCRIPTION = 512 << 10  # bytes of a custodian's description; it is passed on to clients with limits of their own
 _MAX_LISTS = 40 << 20  # bytes of the lists of keys of all custodians together

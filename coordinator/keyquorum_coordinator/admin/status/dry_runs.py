@@ -9,17 +9,17 @@ from typing import Final
 
 import grpc.aio
 
+from keyquorum_coordinator.admin.status.stored_subjects import ListedSubject, Subjects
 from keyquorum_coordinator.background import SharedComputation
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.jobs.releasing.subjects import ListedSubject, Subjects
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import changes_pb2
 from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_protos.v1.advice_pb2_grpc import PolicyAdviceStub
-from keyquorum_runtime.outlook.subjects import split_handles
+from keyquorum_runtime.readiness.subjects import split_handles
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.waiting import end_tasks
 

@@ -8,20 +8,20 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 
-from keyquorum_coordinator.api.cluster_status import StatusReporter
-from keyquorum_coordinator.api.outlook import DryRunClient
+from keyquorum_coordinator.admin.status.cluster_status import StatusReporter
+from keyquorum_coordinator.admin.status.dry_runs import DryRunClient
+from keyquorum_coordinator.admin.status.storage import StorageHealth
 from keyquorum_coordinator.background import SharedComputation
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.custodians.quotas import busy_owners
-from keyquorum_coordinator.health.storage import StorageHealth
 from keyquorum_coordinator.ledger.restoring.confirmation import NewestLogCheck
 from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_runtime.outlook import findings
-from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.findings import Finding, Layer
-from keyquorum_runtime.outlook.prospects import Prospect
-from keyquorum_runtime.outlook.storage import StorageFaults
+from keyquorum_runtime.readiness import findings
+from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.findings import Finding, Layer
+from keyquorum_runtime.readiness.storage import StorageFaults
+from keyquorum_runtime.readiness.verdicts import Prospect
 
 
 class Readiness:

@@ -10,12 +10,12 @@ from typing import Final
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.health.probe import StorageProbe
+from keyquorum_coordinator.admin.status.probe import StorageProbe
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.storage.database import ClockRow, Database
 from keyquorum_coordinator.storage.engine import use_disk_space
 from keyquorum_coordinator.storage.objects import stored
-from keyquorum_runtime.outlook.storage import DATABASE, LEDGER_DATABASE, STORE
+from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
 

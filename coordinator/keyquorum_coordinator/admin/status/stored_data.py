@@ -16,9 +16,9 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data.blocks import Blocks
+from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.ledger.authority import Authority
-from keyquorum_coordinator.ledger.heirs import NameHolders
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.sharing.transfers import NameHolders
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.objects import ObjectStorage
 from keyquorum_core.changes.owners import data_set_topic
@@ -26,7 +26,7 @@ from keyquorum_core.changes.topics import ROSTER, UPGRADED
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import UnavailableError
 from keyquorum_runtime.blocks.layout import BlockLayout
-from keyquorum_runtime.outlook.storage import MAX_UNUSABLE, data_tag
+from keyquorum_runtime.readiness.storage import MAX_UNUSABLE, data_tag
 
 _BATCH: Final = 8
 _FOLLOW_UP_SECONDS: Final = 1.0

@@ -14,17 +14,17 @@ from typing import Final
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import kept_headers
-from keyquorum_coordinator.jobs.releasing.grants import Grants
-from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.data import retained_headers
+from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.services.tables import ServiceRow
+from keyquorum_coordinator.sharing.grants import Grants
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.sealing_tables import GrantRow
-from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import outlook_pb2 as pb
-from keyquorum_runtime.outlook.subjects import HANDLE, MAX_SUBJECTS
+from keyquorum_runtime.readiness.subjects import HANDLE, MAX_SUBJECTS
 
 _BATCH: Final = 100
 _MAX_BYTES: Final = 2 << 20
@@ -64,7 +64,7 @@ class Subjects:
         for at in range(0, len(new), _BATCH):
             known |= await self._database.read(partial(_data_of, new[at : at + _BATCH]))
         self._data_of = known
-        erasures = await self._database.read(kept_headers.erasures) if any(known.values()) else Counter[str]()
+        erasures = await self._database.read(retained_headers.erasures) if any(known.values()) else Counter[str]()
         stored = {row[1]: row for row in rows if row[0] == "data"}
         granted: dict[tuple[str, str], list[str]] = {}
         for row in (row for row in rows if row[0] == "grant"):

@@ -12,6 +12,10 @@ from typing import Any, TypeVar
 
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
+from keyquorum_coordinator.admin.keys.epochs import is_retired
+from keyquorum_coordinator.admin.keys.quorums import CertifiedEpochs, Handed
+from keyquorum_coordinator.admin.revocations import RevocationsInForce
 from keyquorum_coordinator.api.access import (
     OUTPUT,
     ArtifactAccess,
@@ -20,7 +24,6 @@ from keyquorum_coordinator.api.access import (
     require_owned,
     require_within_limits,
 )
-from keyquorum_coordinator.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.advice import decisive_refusal, require_possible
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout
 from keyquorum_coordinator.jobs.admission import (
@@ -39,29 +42,26 @@ from keyquorum_coordinator.jobs.ranks import Ranks
 from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, ReleaseRunner, load_release
 from keyquorum_coordinator.jobs.retention import Retention
-from keyquorum_coordinator.jobs.revocations import RevocationsInForce
 from keyquorum_coordinator.jobs.stored import idempotency
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
-from keyquorum_coordinator.jobs.stored.held import decisions_for
-from keyquorum_coordinator.jobs.stored.interim import LogPiece, pieces_after
+from keyquorum_coordinator.jobs.stored.inline_artifacts import Places, places_of, read_small, states_of, store_with
+from keyquorum_coordinator.jobs.stored.live_artifacts import LogPiece, pieces_after
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent
-from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
 from keyquorum_coordinator.jobs.stored.states import FINAL, JobState
 from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore, all_of, load_job
 from keyquorum_coordinator.jobs.stored.uncommitted import upload_awaited
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
-from keyquorum_coordinator.keys.epochs import is_retired
-from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.sharing.held_results import decisions_for
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.records import RecordWriter
-from keyquorum_coordinator.storage.plain import SqlTransaction, within
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, within
 from keyquorum_core.datasets import deletion
+from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.job_name import SEALED_SIZE
 from keyquorum_core.job.manifest import CACHED, Manifest, peek_manifest
-from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.key_request import peek_request
@@ -265,7 +265,7 @@ class JobRequests:
         job = await self.jobs.database.read(lambda session: idempotency.holder_of(session, peer.name, tag))
         if job is None:
             return []
-        await self.records.save_if_changed(things.JOB, require_owned(peer, job).job_id)
+        await self.records.save_if_changed(durable_objects.JOB, require_owned(peer, job).job_id)
         return [job]
 
     async def delete(self, peer: AuthenticatedPeer, job_id: str, order: bytes) -> bool:
@@ -273,12 +273,12 @@ class JobRequests:
         try:
             manifest = facts_of(await self.owned(peer, job_id)).manifest
         except StateError:  # the job may be deleted already
-            await self.records.save_if_changed(things.JOB, job_id)
+            await self.records.save_if_changed(durable_objects.JOB, job_id)
             return False
         require_within_limits(peer, manifest)  # a member could delete results that it may no longer read
         await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer, manifest.owner_identity)
         is_deleted = await self.retention.delete(peer.name, job_id)
-        await self.records.save(things.JOB, job_id)
+        await self.records.save(durable_objects.JOB, job_id)
         return is_deleted
 
     async def cancel(self, peer: AuthenticatedPeer, job_id: str, why: str) -> StoredJob:
@@ -288,7 +288,7 @@ class JobRequests:
 
     async def saved(self, job: StoredJob) -> StoredJob:
         """The job, once its state would outlast the database."""
-        await self.records.save(things.JOB, job.job_id)
+        await self.records.save(durable_objects.JOB, job.job_id)
         return job
 
     def waits_for(self, jobs: Sequence[StoredJob]) -> dict[str, str]:
@@ -414,7 +414,7 @@ class JobRequests:
                 next_step="Watch the job until it has finished",
             )
         # The owner can be faster than the worker's call that saves the result.
-        saved = self.records.save_if_changed(things.JOB, job_id) if job.statement else asyncio.sleep(0)
+        saved = self.records.save_if_changed(durable_objects.JOB, job_id) if job.statement else asyncio.sleep(0)
         proven, artifacts, _ = await asyncio.gather(
             self._proven(job, record), read_small(self.artifacts, places), saved
         )

@@ -23,15 +23,15 @@ from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS
 from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements, WorkerCapacity, WorkerMachine, why_not
 from keyquorum_coordinator.jobs.dispatching.quarantine import EvidenceRefusals
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, load_release
-from keyquorum_coordinator.jobs.stored.held import note_held
-from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of
-from keyquorum_coordinator.jobs.stored.moves import not_held
+from keyquorum_coordinator.jobs.stored.inline_artifacts import Places, places_of, read_small, states_of, store_with
+from keyquorum_coordinator.jobs.stored.live_artifacts import LogPiece, append_piece, checkpoints_of
 from keyquorum_coordinator.jobs.stored.records import StoredJob, bare
-from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
+from keyquorum_coordinator.jobs.stored.row_updates import not_held
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import Also, all_of, load_job
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.sharing.held_results import note_held
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.statements import ResultStatement

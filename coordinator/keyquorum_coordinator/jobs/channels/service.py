@@ -14,13 +14,13 @@ import grpc.aio
 from grpc_status import rpc_status
 
 from keyquorum_coordinator.api.access import require_own_job
-from keyquorum_coordinator.api.channels.switchboard import Switchboard
 from keyquorum_coordinator.api.messages import release_message
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.config import Trust
-from keyquorum_coordinator.jobs import places, services
 from keyquorum_coordinator.jobs.admission import facts_of
+from keyquorum_coordinator.jobs.channels.switchboard import Switchboard
 from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.services import agents, store
 from keyquorum_core.encoding.names import JOB_ID, check
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import channels_pb2 as pb
@@ -65,7 +65,7 @@ class ChannelsService(rpc.ChannelsServicer):
         target = await _target(context)
         check(JOB_ID, target, "id of a job or service")
         worker = peer_of(context).name
-        job = await self._database.read(partial(services.run_by, target, worker, int(self._clock())))
+        job = await self._database.read(partial(store.run_by, target, worker, int(self._clock())))
         _require_channel(job or await self._job_requests.jobs.held(target, worker))
         await self._switchboard.accept(target, context)
 
@@ -79,7 +79,7 @@ class ChannelsService(rpc.ChannelsServicer):
     async def connect_user(self, requests: Any, context: Any) -> None:
         """``Connect`` for anyone. It reaches only services."""
         try:
-            find = partial(services.with_port, await _target(context), int(self._clock()))
+            find = partial(store.with_port, await _target(context), int(self._clock()))
             await self._connect_to_service(await self._database.read(find), context)
         except KeyquorumError as error:
             await context.abort_with_status(rpc_status.to_status(to_status(error)))
@@ -88,7 +88,7 @@ class ChannelsService(rpc.ChannelsServicer):
         try:
             await self._switchboard.connect(service_id, context)
         except UnavailableError:
-            if not await self._database.read(partial(places.is_starting, service_id, int(self._clock()))):
+            if not await self._database.read(partial(agents.is_starting, service_id, int(self._clock()))):
                 raise
             raise UnavailableError(
                 Reason.UNAVAILABLE,

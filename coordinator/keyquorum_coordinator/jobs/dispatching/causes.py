@@ -13,11 +13,11 @@ from enum import StrEnum
 from types import MappingProxyType
 from typing import Final
 
-from keyquorum_core.causes import by_custodian
 from keyquorum_core.ceremony.states import CeremonyState
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.ranks import AGREEMENT_CHECK
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.refusal_causes import by_custodian
 from keyquorum_core.release.answers import PARTS_CHECK, in_words
 from keyquorum_core.release.clocks import EVIDENCE_SECONDS, compared
 from keyquorum_core.times import moment, read_moment

@@ -15,17 +15,17 @@ from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.dispatching.queue import Queued
-from keyquorum_coordinator.jobs.stored import moves, seats
+from keyquorum_coordinator.jobs.stored import ranks, row_updates
+from keyquorum_coordinator.jobs.stored.rank_tables import OfferRow, RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import FINAL, JobState, illegal
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.storage.rank_tables import OfferRow, RankRow
 
 LOOK_SECONDS: Final = 0.5
 """How often a coordinator whose workers have made offers looks whether another one has started a job with them."""
 _OFFER_SECONDS: Final = 4
 _MOST_JOBS: Final = 256
-_LEFT: Final = seats.at_work().where(
+_LEFT: Final = ranks.at_work().where(
     RankRow.worker == bindparam("worker"), RankRow.instance == "", RankRow.job_id.not_in(bindparam("running"))
 )
 _ANY_LEFT: Final = _LEFT.limit(1)
@@ -77,18 +77,18 @@ class Gathering:
         """Offer a worker that was started for this job. Returns its rank, or None while the job waits or runs without
         it. Raises :class:`StateError` if the job has ended, and :class:`RefusedError` (``QUARANTINED``)."""
         now = int(self._clock())
-        own = seats.at_work().where(RankRow.job_id == job_id, RankRow.worker == worker, RankRow.instance == instance)
+        own = ranks.at_work().where(RankRow.job_id == job_id, RankRow.worker == worker, RankRow.instance == instance)
 
         def work(session: Session) -> tuple[StoredJob | None, list[StoredJob]]:
-            moves.check_quarantine(session, worker)
+            row_updates.check_quarantine(session, worker)
             changed = _abandon(session, session.scalars(own).all(), now)
-            row = moves.row_of(session, job_id)
+            row = row_updates.row_of(session, job_id)
             if row.state in FINAL and not changed:
                 raise illegal(job_id, JobState(row.state), [JobState.READY], "be claimed")
             _offer(session, worker, instance, job_id, now)
             changed += _start(session, {job_id: nodes}, now)
             seat = session.scalars(own).first()
-            return None if seat is None else seats.as_seated(session, seat), changed
+            return None if seat is None else ranks.as_seated(session, seat), changed
 
         job, changed = await self._database.write(work)
         self._jobs.heard(changed)
@@ -104,7 +104,7 @@ class Gathering:
         def work(session: Session) -> tuple[StoredJob | None, list[StoredJob]]:
             changed = _abandon(session, session.scalars(_LEFT, values).all(), int(self._clock()))
             seat = session.scalars(_LEFT, values).first()
-            return None if seat is None else seats.as_seated(session, seat), changed
+            return None if seat is None else ranks.as_seated(session, seat), changed
 
         job, changed = await self._database.write(work)
         self._jobs.heard(changed)
@@ -125,8 +125,8 @@ def _within_limit(jobs: Sequence[Queued]) -> list[str]:
 
 def _offer(session: Session, worker: str, instance: str, jobs: str, now: int) -> None:
     """Store an offer, unless another coordinator has just given this worker a rank."""
-    seated = seats.at_work().where(RankRow.worker == worker, RankRow.instance == instance, ~RankRow.begun)
-    if session.scalars(seated.limit(1)).first() is None and moves.quarantine_of(session, worker) is None:
+    seated = ranks.at_work().where(RankRow.worker == worker, RankRow.instance == instance, ~RankRow.begun)
+    if session.scalars(seated.limit(1)).first() is None and row_updates.quarantine_of(session, worker) is None:
         session.merge(OfferRow(worker=worker, instance=instance, jobs=jobs, until=now + _OFFER_SECONDS))
 
 
@@ -138,31 +138,31 @@ def _start(session: Session, nodes: Mapping[str, int], now: int) -> list[StoredJ
     started = []
     for job_id, count in nodes.items():
         chosen = [each for each in offers if job_id in each.jobs][:count]
-        row = moves.row_of(session, job_id) if len(chosen) == count else None
+        row = row_updates.row_of(session, job_id) if len(chosen) == count else None
         if row is None or row.state != JobState.READY or row.not_after <= now:
             continue
-        seats.clear(session, job_id)  # a coordinator of an earlier release leaves them
+        ranks.clear(session, job_id)  # a coordinator of an earlier release leaves them
         for rank, each in enumerate(chosen):
             seat = RankRow(job_id=job_id, rank=rank, seat=secrets.token_hex(16), heartbeat_at=now)
             seat.worker, seat.instance = each.worker, each.instance
             session.add(seat)
             session.delete(each)
             offers.remove(each)
-        started.append(moves.claim(session, row, chosen[0].worker, now, [each.worker for each in chosen[1:]]))
+        started.append(row_updates.claim(session, row, chosen[0].worker, now, [each.worker for each in chosen[1:]]))
     session.flush()
     return started
 
 
 def _waiting_for(session: Session, workers: Collection[str]) -> dict[str, StoredJob]:
-    waiting = seats.at_work().where(RankRow.worker.in_(workers), RankRow.instance == "", ~RankRow.begun)
-    return {seat.worker: seats.as_seated(session, seat) for seat in session.scalars(waiting)}
+    waiting = ranks.at_work().where(RankRow.worker.in_(workers), RankRow.instance == "", ~RankRow.begun)
+    return {seat.worker: ranks.as_seated(session, seat) for seat in session.scalars(waiting)}
 
 
 def _abandon(session: Session, own: Sequence[RankRow], now: int) -> list[StoredJob]:
     """End the attempts that a worker had begun before it asked for a job again."""
     changed = []
     for job_id, what in {each.job_id: f"rank {each.rank} on {each.worker}" for each in own if each.begun}.items():
-        row = moves.row_of(session, job_id)
-        moves.lose_rank(session, row, now, f"{what} was restarted")
+        row = row_updates.row_of(session, job_id)
+        row_updates.lose_rank(session, row, now, f"{what} was restarted")
         changed.append(job_of(row))
     return changed

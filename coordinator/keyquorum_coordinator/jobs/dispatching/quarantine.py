@@ -20,13 +20,13 @@ from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Arrival
-from keyquorum_coordinator.jobs.stored.moves import quarantine_of, take_all
 from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.jobs.stored.row_updates import quarantine_of, take_all
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, QuarantineRow
+from keyquorum_core.entries.types import NOTHING, AlarmEntry
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
-from keyquorum_core.leaves.types import NOTHING, AlarmEntry
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.revocations import Revocation
 from keyquorum_runtime.rpc.errors import from_status

@@ -11,12 +11,12 @@ from collections.abc import Callable
 
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, facts_of
-from keyquorum_coordinator.jobs.stored.leaves import denial_of_release, denial_of_submission
+from keyquorum_coordinator.jobs.stored.ledger_entries import denial_of_release, denial_of_submission
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import Outbox
+from keyquorum_core.entries.types import JobDenied, custodian_decision_point
 from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.leaves.types import JobDenied, custodian_decision_point
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.system.logs import logger

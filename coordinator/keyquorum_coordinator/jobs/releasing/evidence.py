@@ -15,7 +15,7 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.evidence_tables import EvidencePieceRow
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 
 KEPT_DAYS: Final = 400
 _DAY: Final = 86400

@@ -19,33 +19,33 @@ from typing import Any
 
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.admin.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, facts_of
 from keyquorum_coordinator.jobs.releasing.evidence import keep_all
-from keyquorum_coordinator.jobs.releasing.grants import Grants
-from keyquorum_coordinator.jobs.releasing.runs import decide_runs, lacks_only_runs, runs_of
-from keyquorum_coordinator.jobs.stored import seats
+from keyquorum_coordinator.jobs.stored import ranks as seats
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.log import LogPosition
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
+from keyquorum_coordinator.sharing.grant_runs import decide_runs, lacks_only_runs, runs_of
+from keyquorum_coordinator.sharing.grants import Grants
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.grouped import GroupedWrites
-from keyquorum_coordinator.storage.plain import SqlTransaction, marks, within
-from keyquorum_coordinator.storage.rank_tables import RankRow
+from keyquorum_coordinator.storage.group_commit import GroupedWrites
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, marks, within
 from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.attestation.unverified_hardware import claims_development
 from keyquorum_core.cache import Cache
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.entries.types import JobSubmitted, SuccessorLedgerEntry, parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.telemetry import worker_digest
-from keyquorum_core.leaves.types import JobSubmitted, SuccessorLedgerEntry, parse_ledger_entry
 from keyquorum_core.ledger.tlog_proof import TlogProof, encode_proof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum

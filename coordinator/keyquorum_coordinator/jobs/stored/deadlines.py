@@ -8,11 +8,12 @@ from typing import Final
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import moves, seats
+from keyquorum_coordinator.jobs.stored import ranks as seats
+from keyquorum_coordinator.jobs.stored import row_updates
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD, WAITING, JobState
 from keyquorum_coordinator.storage.database import Database, JobRow
-from keyquorum_coordinator.storage.rank_tables import RankRow
 from keyquorum_core.errors import UnavailableError
 from keyquorum_core.times import duration
 
@@ -93,16 +94,16 @@ class Deadlines:
         def work(session: Session) -> list[StoredJob]:
             out = []
             for row in session.scalars(select(JobRow).where(_DUE), times):
-                moves.move(session, row, JobState.EXPIRED, now, "", moves.expired(row, now))
+                row_updates.move(session, row, JobState.EXPIRED, now, "", row_updates.expired(row, now))
                 out.append(job_of(row))
             for row in session.scalars(select(JobRow).where(_SILENT), times):
                 if overdue(row.job_id, row.worker, row.state, row.heartbeat_at):
-                    moves.take_away(session, row, now, patience(row.job_id, row.worker, row.state))
+                    row_updates.take_away(session, row, now, patience(row.job_id, row.worker, row.state))
                     out.append(job_of(row))
             ranks = {each.job_id: f"rank {each.rank} on {each.worker}" for each in session.scalars(_LOST, times)}
             for job_id, rank in ranks.items():
-                row = moves.row_of(session, job_id)
-                moves.lose_rank(session, row, now, f"{rank} was silent for {duration(self._timeout)}")
+                row = row_updates.row_of(session, job_id)
+                row_updates.lose_rank(session, row, now, f"{rank} was silent for {duration(self._timeout)}")
                 out.append(job_of(row))
             return out
 

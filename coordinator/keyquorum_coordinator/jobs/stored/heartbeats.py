@@ -13,8 +13,8 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.grouped import GroupedWrites
-from keyquorum_coordinator.storage.plain import marks, within
+from keyquorum_coordinator.storage.group_commit import GroupedWrites
+from keyquorum_coordinator.storage.plain_sql import marks, within
 from keyquorum_core.cache import Cache
 
 _KEPT: Final = 100_000

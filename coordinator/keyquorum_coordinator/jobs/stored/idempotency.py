@@ -10,7 +10,7 @@ from typing import Final
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import moves
+from keyquorum_coordinator.jobs.stored import row_updates
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED, JobState
 from keyquorum_coordinator.storage.database import JobRow
@@ -56,5 +56,7 @@ def replace_rivals(session: Session, job: StoredJob, now: int) -> list[StoredJob
     require_free(session, job.owner, job.idempotency_tag)
     rivals = [row for row in _holders(session, job.owner, job.idempotency_tag) if row.job_id != job.job_id]
     for row in rivals:
-        moves.move(session, row, JobState.CANCELLED, now, f"replaced by job {job.job_id} with the same idempotency key")
+        row_updates.move(
+            session, row, JobState.CANCELLED, now, f"replaced by job {job.job_id} with the same idempotency key"
+        )
     return [job_of(row) for row in rivals]

@@ -19,7 +19,7 @@ from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.uncommitted import touch
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, object_path
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow
-from keyquorum_coordinator.storage.plain import SqlTransaction, within
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, within
 from keyquorum_coordinator.storage.rows import add_row
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.job.manifest import SMALL_BYTES

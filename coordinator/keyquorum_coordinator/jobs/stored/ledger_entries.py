@@ -9,18 +9,15 @@ from functools import partial
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import seats
+from keyquorum_coordinator.jobs.stored import ranks
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
-from keyquorum_coordinator.storage.plain import within
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_coordinator.storage.rows import copies
 from keyquorum_core.attestation.evidence import EvidenceDocument
-from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.attestation.unverified_hardware import claims_development
 from keyquorum_core.encoding.names import SHA256_HEX
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.job import manifest as manifests
-from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.leaves.types import (
+from keyquorum_core.entries.types import (
     NO_POLICY,
     NOTHING,
     JobDenied,
@@ -29,6 +26,9 @@ from keyquorum_core.leaves.types import (
     ResultEntry,
     ResultOfRanks,
 )
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.job import manifest as manifests
+from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.release.key_request import KeyRequest, open_request, peek_request
@@ -141,8 +141,8 @@ def result_entry(session: Session, row: JobRow, now: int, error: KeyquorumError 
                 digests[artifact.kind] = (artifact.sha256 or b"").hex()
     leaf: Callable[..., ResultEntry] = ResultEntry
     machines = [evidence]
-    if row.statement and len(seats.names(session, row.job_id)) > 1:
-        machines += [each.evidence for each in seats.of_job(session, row.job_id)[1:]]
+    if row.statement and len(ranks.names(session, row.job_id)) > 1:
+        machines += [each.evidence for each in ranks.of_job(session, row.job_id)[1:]]
         leaf = partial(ResultOfRanks, ranks_evidence_sha256=tuple(map(_sha256, machines)))
     return leaf(
         job_id=row.job_id,

@@ -8,15 +8,15 @@ from typing import Final
 from sqlalchemy import BindParameter, ColumnElement, bindparam, func, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import seats
+from keyquorum_coordinator.jobs.stored import ranks as seats
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, state_of
-from keyquorum_coordinator.storage import plain
+from keyquorum_coordinator.storage import plain_sql
 from keyquorum_coordinator.storage.database import ArtifactRow, EventRow, LogPieceRow
 from keyquorum_core.encoding.names import SHA256_HEX, check, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import ciphertext_size
-from keyquorum_core.job.interim import CHECKPOINT_KINDS, MAX_PIECE
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS, MAX_PIECE
 from keyquorum_core.job.ranks import kind_of
 
 MAX_LOG_BYTES: Final = 64 << 20
@@ -85,7 +85,7 @@ def pieces_after(session: Session, job_id: str, after: int) -> list[LogPiece]:
 
 def drop_pieces(session: Session, job_id: str, signer: str) -> None:
     """Delete the pieces of the attempt whose whole log is now stored as an artifact."""
-    plain.within(session).execute("DELETE FROM log_pieces WHERE job_id = ? AND signer = ?", (job_id, signer))
+    plain_sql.within(session).execute("DELETE FROM log_pieces WHERE job_id = ? AND signer = ?", (job_id, signer))
 
 
 def checkpoints_of(session: Session, job_id: str, rank: int = 0) -> list[ArtifactState]:

@@ -13,11 +13,11 @@ from dataclasses import dataclass, replace
 from sqlalchemy import Select, bindparam, delete, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.stored.rank_tables import OfferRow, RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD
 from keyquorum_coordinator.storage.database import JobRow
-from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rank_tables import OfferRow, RankRow
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_core.datasets.review import framed, read_frame
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.ranks import MAX_SEALED_NOTE, Card

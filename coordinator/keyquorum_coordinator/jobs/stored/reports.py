@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import moves, seats
+from keyquorum_coordinator.jobs.stored import ranks, row_updates
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.storage.database import JobRow
-from keyquorum_coordinator.storage.rank_tables import RankRow
 
 _HAS_RANKS = select(RankRow.rank).where(RankRow.job_id == JobRow.job_id).exists()
 _JOBS = select(JobRow, _HAS_RANKS).where(JobRow.job_id.in_(bindparam("jobs")))
@@ -44,8 +44,8 @@ def _store(
     if row.worker != report.worker or row.state not in HELD:
         return None, False
     # A worker with the first rank's name could use up attempts, or make a cancellation discard the output.
-    if has_ranks and seats.outdated(session, row.job_id, report.seat):
+    if has_ranks and ranks.outdated(session, row.job_id, report.seat):
         return None, False
     row.heartbeat_at, row.keeps_output = now, report.keeps_output
-    changed = moves.pass_through(session, row, report.steps, now)
+    changed = row_updates.pass_through(session, row, report.steps, now)
     return job_of(row), changed

@@ -10,9 +10,10 @@ from collections.abc import Sequence
 from sqlalchemy import bindparam, event, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import seats
-from keyquorum_coordinator.jobs.stored.interim import distrust_checkpoints, made_progress
-from keyquorum_coordinator.jobs.stored.leaves import result_entry
+from keyquorum_coordinator.jobs.stored import ranks
+from keyquorum_coordinator.jobs.stored.ledger_entries import result_entry
+from keyquorum_coordinator.jobs.stored.live_artifacts import distrust_checkpoints, made_progress
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import (
     FINAL,
@@ -26,9 +27,8 @@ from keyquorum_coordinator.jobs.stored.states import (
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.plain import within
-from keyquorum_coordinator.storage.rank_tables import RankRow
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_coordinator.storage.rows import add_row, by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.times import duration, moment
@@ -100,9 +100,9 @@ def move(
         row.cancelling = None
     check_move(row.job_id, JobState(row.state), to)
     if to is JobState.READY and row.state in HELD:
-        seats.clear(session, row.job_id)
+        ranks.clear(session, row.job_id)
     elif to is JobState.READY or to in FINAL:  # an attempt that is lost with the database is repeated
-        things.changed(session, things.JOB, row.job_id)
+        durable_objects.changed(session, durable_objects.JOB, row.job_id)
     row.state = to
     row.updated_at = now
     if error is not None and to in FINAL:
@@ -133,7 +133,7 @@ def cancel(session: Session, row: JobRow, now: int, why: str) -> None:
         return
     if row.keeps_output and row.state in (JobState.RUNNING, JobState.UPLOADING):
         row.cancelling = why[:MAX_DETAIL]
-        things.changed(session, things.JOB, row.job_id)
+        durable_objects.changed(session, durable_objects.JOB, row.job_id)
         row.updated_at = now
         append(session, row, now, "cancelled: the worker delivers the log and the output so far", None)
     else:
@@ -266,7 +266,7 @@ def vacate(row: JobRow, now: int, *, counts: bool = True) -> JobState:
 
 def take_all(session: Session, worker: str, why: KeyquorumError, now: int) -> list[StoredJob]:
     """Take all jobs from a worker because of ``why``. Jobs with attempts left become ready again."""
-    seats.withdraw(session, worker)  # its offer would still become a rank
+    ranks.withdraw(session, worker)  # its offer would still become a rank
     seated = JobRow.job_id.in_(select(RankRow.job_id).where(RankRow.worker == worker))
     held = session.scalars(select(JobRow).where((JobRow.worker == worker) | seated, JobRow.state.in_(HELD))).all()
     out = []

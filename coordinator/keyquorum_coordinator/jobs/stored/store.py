@@ -17,10 +17,11 @@ from weakref import WeakValueDictionary
 from sqlalchemy import bindparam, func, select, tuple_
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import idempotency, moves, reports, seats, uncommitted
+from keyquorum_coordinator.jobs.stored import idempotency, ranks, reports, row_updates, uncommitted
 from keyquorum_coordinator.jobs.stored.deadlines import Deadlines
 from keyquorum_coordinator.jobs.stored.heartbeats import Heartbeats
-from keyquorum_coordinator.jobs.stored.interim import drop_pieces
+from keyquorum_coordinator.jobs.stored.live_artifacts import drop_pieces
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, event_of, job_of
 from keyquorum_coordinator.jobs.stored.states import (
     FINAL,
@@ -32,14 +33,13 @@ from keyquorum_coordinator.jobs.stored.states import (
 )
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
-from keyquorum_coordinator.storage.grouped import GroupedWrites
-from keyquorum_coordinator.storage.index import things
-from keyquorum_coordinator.storage.plain import SqlTransaction, marks, within
-from keyquorum_coordinator.storage.rank_tables import RankRow
+from keyquorum_coordinator.storage.group_commit import GroupedWrites
+from keyquorum_coordinator.storage.index import durable_objects
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, marks, within
 from keyquorum_coordinator.storage.rows import add_row, by_key, copies
+from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.statements import KeyCommitment
-from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_runtime.waiting import to_the_end
 
 MAX_EVENTS_PER_READ = 200
@@ -254,9 +254,9 @@ class JobStore:
         nothing."""
 
         def work(session: Session) -> StoredJob:
-            row = moves.row_of(session, job_id)
+            row = row_updates.row_of(session, job_id)
             if row.state == JobState.SUBMITTED:
-                moves.move(session, row, JobState.OPENED, self._now())
+                row_updates.move(session, row, JobState.OPENED, self._now())
             return job_of(row)
 
         return await self._changed(job_id, work)
@@ -265,9 +265,9 @@ class JobStore:
         """End a job whose key the custodians' policies deny to its owner. A job that was opened stays as it is."""
 
         def work(session: Session) -> StoredJob:
-            row = moves.row_of(session, job_id)
+            row = row_updates.row_of(session, job_id)
             if row.state == JobState.SUBMITTED:
-                moves.move(session, row, JobState.FAILED, self._now(), "refused by policy", error)
+                row_updates.move(session, row, JobState.FAILED, self._now(), "refused by policy", error)
             return job_of(row)
 
         return await self._changed(job_id, work)
@@ -290,7 +290,7 @@ class JobStore:
             job, is_new = _commit(session, job_id, opening, also, now)
             if not (is_new and _is_clear(within(session), worker)):
                 return job, {}
-            return job, {worker: moves.claim(session, moves.row_of(session, job_id), worker, now)}
+            return job, {worker: row_updates.claim(session, row_updates.row_of(session, job_id), worker, now)}
 
         job, handed = await self.database.write(work)
         self.notify(job_id)
@@ -302,8 +302,8 @@ class JobStore:
         """Cancel the job. Raises :class:`StateError` (``STATE``) if it ended in another way."""
 
         def work(session: Session) -> StoredJob:
-            row = moves.row_of(session, job_id)
-            moves.cancel(session, row, self._now(), why)
+            row = row_updates.row_of(session, job_id)
+            row_updates.cancel(session, row, self._now(), why)
             return job_of(row)
 
         return await self._changed(job_id, work)
@@ -321,14 +321,14 @@ class JobStore:
         values = {"worker": worker, "running": list(running)}
 
         def look(session: Session) -> bool:
-            moves.check_quarantine(session, worker)
+            row_updates.check_quarantine(session, worker)
             return session.scalar(_ANY_LEFT, values) is not None
 
         now = self._now()
 
         def work(session: Session) -> StoredJob | None:
             for row in session.scalars(select(JobRow).where(_LEFT).order_by(JobRow.job_id), values):
-                if moves.claim_again(session, row, now):
+                if row_updates.claim_again(session, row, now):
                     return job_of(row)
             return None
 
@@ -350,15 +350,15 @@ class JobStore:
             out: dict[str, StoredJob | KeyquorumError] = {}
             for worker, job_id in chosen.items():
                 try:
-                    moves.check_quarantine(session, worker)
+                    row_updates.check_quarantine(session, worker)
                 except RefusedError as error:
                     out[worker] = error
                     continue
-                if not seats.withdraw(session, worker):
+                if not ranks.withdraw(session, worker):
                     continue
                 row = session.scalars(_IF_READY, {"job": job_id, "now": now}).first()
                 if row is not None:
-                    out[worker] = moves.claim(session, row, worker, now)
+                    out[worker] = row_updates.claim(session, row, worker, now)
             return out
 
         handed = await self.database.write(work)
@@ -373,17 +373,17 @@ class JobStore:
         now = self._now()
 
         def work(session: Session) -> StoredJob | None:
-            moves.check_quarantine(session, worker)
-            row = moves.row_of(session, job_id)
+            row_updates.check_quarantine(session, worker)
+            row = row_updates.row_of(session, job_id)
             if row.worker == worker and row.state in HELD:
-                return job_of(row) if moves.claim_again(session, row, now) else None
+                return job_of(row) if row_updates.claim_again(session, row, now) else None
             if row.state in FINAL or row.state in HELD:
                 raise illegal(job_id, JobState(row.state), [JobState.READY], "be claimed")
             if row.state != JobState.READY:
                 return None
             if row.not_after <= now:
-                raise moves.expired(row, now)
-            return moves.claim(session, row, worker, now)
+                raise row_updates.expired(row, now)
+            return row_updates.claim(session, row, worker, now)
 
         job = await self.database.write(work)
         self._on_leaf()
@@ -412,13 +412,17 @@ class JobStore:
         now = self._now()
 
         def work(session: Session) -> StoredJob:
-            row = moves.row_of(session, job_id)
-            if not seats.holds(session, row, worker) or seats.outdated(session, job_id, seat):
+            row = row_updates.row_of(session, job_id)
+            if not ranks.holds(session, row, worker) or ranks.outdated(session, job_id, seat):
                 return job_of(row)
             if counts and row.state in (JobState.RUNNING, JobState.UPLOADING):
-                moves.credit_progress(session, row, now)  # a cut link and the end of a lease are reported as errors
-            to = moves.vacate(row, now, counts=counts)
-            moves.move(session, row, to, now, detail, moves.expired(row, now) if to is JobState.EXPIRED else error)
+                row_updates.credit_progress(
+                    session, row, now
+                )  # a cut link and the end of a lease are reported as errors
+            to = row_updates.vacate(row, now, counts=counts)
+            row_updates.move(
+                session, row, to, now, detail, row_updates.expired(row, now) if to is JobState.EXPIRED else error
+            )
             return job_of(row)
 
         return await self._changed(job_id, work)
@@ -428,7 +432,7 @@ class JobStore:
 
         def work(session: Session) -> StoredJob:
             self.check_output_write(session, job_id, worker)
-            return replace(job_of(moves.row_of(session, job_id)), worker=worker)
+            return replace(job_of(row_updates.row_of(session, job_id)), worker=worker)
 
         job = await self.get(job_id)
         if job.worker != worker or job.state not in HELD:  # it may have a rank
@@ -445,7 +449,7 @@ class JobStore:
     def check_bundle_write(self, session: Session, job_id: str) -> None:
         """Check that the bundle may still change. Call this inside a transaction. Raises :class:`StateError`
         (``STATE``)."""
-        state = JobState(moves.row_of(session, job_id).state)
+        state = JobState(row_updates.row_of(session, job_id).state)
         if state not in (JobState.SUBMITTED, JobState.OPENED):
             raise illegal(job_id, state, (JobState.SUBMITTED, JobState.OPENED), "take another bundle")
 
@@ -453,9 +457,9 @@ class JobStore:
         """Check that this worker holds the job and may write its output. Call this inside a transaction.
 
         Raises :class:`RefusedError` (``ROLE``)."""
-        row = moves.row_of(session, job_id)
-        if not seats.holds(session, row, worker):
-            raise moves.not_held(job_id, JobState(row.state), row.worker or "", worker)
+        row = row_updates.row_of(session, job_id)
+        if not ranks.holds(session, row, worker):
+            raise row_updates.not_held(job_id, JobState(row.state), row.worker or "", worker)
 
     # -- reports ------------------------------------------------------------------------------------------------------
 
@@ -479,7 +483,7 @@ class JobStore:
         async def store() -> StoredJob | None:
             stored = await self._reports.write(report)
             if report not in stored:
-                raise moves.not_found(job_id)
+                raise row_updates.not_found(job_id)
             job, changed = stored[report]
             if changed:
                 self.notify(job_id)
@@ -524,21 +528,21 @@ class JobStore:
         now, steps = self._now(), _steps(passed)
 
         def work(session: Session) -> StoredJob:
-            row = moves.row_of(session, job_id)
+            row = row_updates.row_of(session, job_id)
             if row.worker == worker and row.state == state and (row.statement or b"") == statement:
                 return job_of(row)
             self.check_output_write(session, job_id, worker)
             # The next attempt can begin during this call, with a rank of the same name.
             if seat:
-                seats.taken(session, job_id, worker, seat)
+                ranks.taken(session, job_id, worker, seat)
             if row.cancelling is not None and state is JobState.COMPLETED:  # the owner was told otherwise
                 raise StateError(Reason.STATE, f"job {job_id} was cancelled", details={"sign_as": "cancelled"})
             also(session)
-            if not seats.names(session, job_id):  # the pieces of ranks are mixed, and readers need them without gaps
+            if not ranks.names(session, job_id):  # the pieces of ranks are mixed, and readers need them without gaps
                 drop_pieces(session, job_id, signer)
             row.statement = statement or None
-            moves.pass_through(session, row, steps, now)
-            moves.move(session, row, state, now, detail, error)
+            row_updates.pass_through(session, row, steps, now)
+            row_updates.move(session, row, state, now, detail, error)
             return job_of(row)
 
         return await self._changed(job_id, work)
@@ -560,7 +564,7 @@ class JobStore:
         for row in session.scalars(select(JobRow).where(JobRow.state.in_(UNFINISHED))):
             why = why_of(row.job_id, row.manifest)
             if why is not None:
-                moves.move(session, row, JobState.CANCELLED, now, why.message, why)
+                row_updates.move(session, row, JobState.CANCELLED, now, why.message, why)
                 out.append(job_of(row))
         return out
 
@@ -611,20 +615,20 @@ def _is_clear(database: SqlTransaction, worker: str) -> bool:
 
 def _commit(session: Session, job_id: str, opening: bytes, also: Also, now: int) -> tuple[StoredJob, bool]:
     """The job, and whether it has got its opening only now."""
-    row = moves.row_of(session, job_id)
+    row = row_updates.row_of(session, job_id)
     state = JobState(row.state)
     if row.opening is not None:
         if row.opening == opening:
             return job_of(row), False
         raise StateError(Reason.EXISTS, f"job {job_id} already has a key commitment", actual=f"state {state}")
     if row.not_after <= now and is_legal(state, JobState.EXPIRED):
-        raise moves.expired(row, now)
+        raise row_updates.expired(row, now)
     also(session)
     if state is JobState.SUBMITTED:  # the release is not recorded yet; the owner has the key
-        moves.move(session, row, JobState.OPENED, now)
+        row_updates.move(session, row, JobState.OPENED, now)
     row.opening = opening
     row.ready_at = now
-    moves.move(session, row, JobState.READY, now)
+    row_updates.move(session, row, JobState.READY, now)
     return job_of(row), True
 
 
@@ -632,10 +636,10 @@ def load_job(database: SqlTransaction, job_id: str) -> StoredJob:
     """Raises :class:`StateError` (``NOT_FOUND``)."""
     rows = copies(database, JobRow, "job_id = ?", job_id)
     loss = "SELECT 1 FROM losses WHERE kind = ? AND id = ?"
-    if not rows and database.execute(loss, (things.JOB.name, job_id)).fetchall():
-        raise moves.lost(job_id)
+    if not rows and database.execute(loss, (durable_objects.JOB.name, job_id)).fetchall():
+        raise row_updates.lost(job_id)
     if not rows or rows[0].deleted:
-        raise moves.not_found(job_id)
+        raise row_updates.not_found(job_id)
     return job_of(rows[0])
 
 

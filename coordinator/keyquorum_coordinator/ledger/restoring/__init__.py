@@ -5,8 +5,8 @@
 - ``newest_file``: the newest checkpoint that custodians showed, on disk
 - ``recovery``: fetches lost leaves
 - ``auditors_copy``: an auditor's copy of the log
-- ``continuing``: a new log that continues one which lost leaves
-- ``succeeding``: begins the log of a coordinator that replaces a lost one
+- ``successor_ledger``: a new log that continues one which lost leaves
+- ``replacement_coordinator``: begins the log of a coordinator that replaces a lost one
 - ``lost_log``: fetches the old log's changes from custodians, for a continuation
-- ``void_rosters``: enters a roster again that the log has only as a void change
+- ``rejected_rosters``: enters a roster again that the log has only as a void change
 """

@@ -18,8 +18,8 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.contents import ChangeContents
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_core.entries.types import ChangeEntry, SuccessorLedgerEntry
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.leaves.types import ChangeEntry, SuccessorLedgerEntry
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb

@@ -15,7 +15,7 @@ from keyquorum_coordinator.ledger.restoring.lost_log import change_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.leaves.types import ChangeEntry
+from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.operators.roster import Roster
 
 

@@ -17,7 +17,7 @@ import grpc.aio
 
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_core.backup.testimony_checks import open_testimony
+from keyquorum_core.backup.recovery_statement_checks import open_testimony
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint

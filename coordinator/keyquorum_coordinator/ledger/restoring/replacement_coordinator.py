@@ -18,12 +18,12 @@ from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
-from keyquorum_coordinator.ledger.restoring.continuing import FIRST_LEAF
+from keyquorum_coordinator.ledger.restoring.successor_ledger import FIRST_LEAF
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import open_log
+from keyquorum_core.entries.successor_ledger import continue_from
+from keyquorum_core.entries.types import JobSubmitted, parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import JobSubmitted, parse_ledger_entry
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.log_keys import LogKeys, log_name, open_checkpoint

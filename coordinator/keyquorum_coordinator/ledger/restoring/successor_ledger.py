@@ -20,6 +20,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
 from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_coordinator.ledger.outbox import release_id, request_id
 from keyquorum_coordinator.ledger.restoring.lost_log import with_request_ids
@@ -28,10 +29,9 @@ from keyquorum_coordinator.ledger.setup import create_ledger, open_log, stored_c
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, load_log_key
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, JobRow, ReleaseRow
-from keyquorum_coordinator.storage.rank_tables import RankRow
+from keyquorum_core.entries.successor_ledger import continue_from
+from keyquorum_core.entries.types import ChangeEntry, JobSubmitted, SuccessorLedgerEntry
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
-from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import ChangeEntry, JobSubmitted, SuccessorLedgerEntry
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.tiles import TILE_WIDTH, EntryBundle, decode_bundle, tile_width
 from keyquorum_runtime.disk.atomic import replace_file, write_new

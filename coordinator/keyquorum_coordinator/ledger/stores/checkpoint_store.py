@@ -12,7 +12,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from keyquorum_coordinator.ledger.stores.sql_store import SqlStore
-from keyquorum_coordinator.storage.plain import plain_transaction
+from keyquorum_coordinator.storage.plain_sql import plain_transaction
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 

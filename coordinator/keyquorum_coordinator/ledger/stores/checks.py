@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from keyquorum_coordinator.ledger.stores.leaf_store import StoredEntries
+from keyquorum_coordinator.ledger.stores.entry_store import StoredEntries
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.tile_tree import TileTree

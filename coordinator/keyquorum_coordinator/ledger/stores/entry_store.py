@@ -23,7 +23,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from keyquorum_coordinator.ledger.stores.sql_store import SqlStore
 from keyquorum_coordinator.storage.engine import lock_key
-from keyquorum_coordinator.storage.plain import SqlTransaction, marks, plain_transaction, single_query
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, marks, plain_transaction, single_query
 from keyquorum_core.errors import Reason, StateError
 
 FORMAT = 1

@@ -36,8 +36,8 @@ from keyquorum_coordinator.ledger.witnessing.cosigners import are_enough, chosen
 from keyquorum_coordinator.ledger.witnessing.round import CosigningRound
 from keyquorum_coordinator.ledger.witnessing.spares import HeldRequest, Spares
 from keyquorum_coordinator.ledger.witnessing.updates import Update, Updates
+from keyquorum_core.entries.types import AlarmEntry, custodian_decision_point
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, failure
-from keyquorum_core.leaves.types import AlarmEntry, custodian_decision_point
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, witnessed
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare
 from keyquorum_core.ledger.notes import NoteSignature, SignedNote, parse_signature_lines

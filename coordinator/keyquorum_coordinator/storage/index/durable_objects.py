@@ -25,8 +25,12 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Mapped, Session
 
+from keyquorum_coordinator.data.sealing_tables import GrantRow
+from keyquorum_coordinator.data.tables import DataSetRow
+from keyquorum_coordinator.jobs.stored.rank_tables import RankRow
+from keyquorum_coordinator.services.tables import ServiceHeaderRow, ServiceRow
+from keyquorum_coordinator.sharing.review_tables import GrantRequestRow, HeldRow, MailboxRow
 from keyquorum_coordinator.storage.change_table import ChangeRow
-from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import (
     ArtifactPartRow,
     ArtifactRow,
@@ -41,11 +45,7 @@ from keyquorum_coordinator.storage.database import (
     RosterRow,
     TelemetryRow,
 )
-from keyquorum_coordinator.storage.plain import SqlTransaction, within
-from keyquorum_coordinator.storage.rank_tables import RankRow
-from keyquorum_coordinator.storage.review_tables import GrantRequestRow, HeldRow, MailboxRow
-from keyquorum_coordinator.storage.sealing_tables import GrantRow
-from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, within
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.blocks.records import Row, Value
 

@@ -13,7 +13,7 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import RosterRow
-from keyquorum_coordinator.storage.index import things
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.tables import PositionRow, RecordRow
 from keyquorum_runtime.blocks.records import Row, generation_at
 
@@ -35,7 +35,7 @@ def begin_generation(now: float, session: Session) -> None:
     session.add(PositionRow(name=GENERATION, number=max(generation_at(now), highest), source="", time=int(now)))
     # A coordinator of release 0.4 on the same database continues from the highest record, so one is written at once.
     if roster := session.scalar(select(RosterRow.digest).order_by(RosterRow.version.desc()).limit(1)):
-        things.changed(session, things.ROSTER, roster)
+        durable_objects.changed(session, durable_objects.ROSTER, roster)
 
 
 def restore_id_in(pending: str, session: Session) -> str:

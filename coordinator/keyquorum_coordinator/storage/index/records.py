@@ -21,11 +21,11 @@ from sqlalchemy import delete, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.index.durable_objects import KINDS, DurableKind, Thing, rows_of
 from keyquorum_coordinator.storage.index.generations import GENERATION
 from keyquorum_coordinator.storage.index.tables import RecordRow
-from keyquorum_coordinator.storage.index.things import KINDS, DurableKind, Thing, rows_of
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_coordinator.storage.plain import SqlTransaction, within
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, within
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.blocks.records import RecordName, StoreRecord

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from keyquorum_core.attestation.azure.hcl import AZ_SNP, HclReport, parse_hcl
 from keyquorum_core.attestation.formats.base64url import decode
-from keyquorum_core.attestation.formats.reference_members import bad
+from keyquorum_core.attestation.formats.reference_fields import bad
 from keyquorum_core.attestation.tpm2.verify import MAX_EVIDENCE_BYTES, Tpm2Evidence
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads

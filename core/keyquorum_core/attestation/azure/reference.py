@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from keyquorum_core.attestation.azure.hcl import AZ_SNP
-from keyquorum_core.attestation.formats.reference_members import bad
+from keyquorum_core.attestation.formats.reference_fields import bad
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.tdx.reference import TdxReferenceValues
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues

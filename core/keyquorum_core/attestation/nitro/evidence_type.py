@@ -19,10 +19,10 @@ from keyquorum_core.attestation.evidence_type import (
     pcr_registers,
     refuse_endorsements,
 )
-from keyquorum_core.attestation.formats.claimed_roots import any_root
 from keyquorum_core.attestation.formats.collateral_files import (
     CollateralFiles,
 )
+from keyquorum_core.attestation.formats.unverified_roots import any_root
 from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.attestation.nitro import verify as nitro
 from keyquorum_core.attestation.nitro.appraisal import appraise

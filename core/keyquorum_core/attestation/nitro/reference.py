@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from keyquorum_core.attestation.formats.reference_members import bad, pinned_roots, unique, until
+from keyquorum_core.attestation.formats.reference_fields import bad, pinned_roots, unique, until
 from keyquorum_core.attestation.roles import Roles, read_roles
 from keyquorum_core.attestation.roots import AWS_NITRO_ROOTS
 from keyquorum_core.encoding.strict_json import Fields

@@ -8,7 +8,7 @@ from __future__ import annotations
 import base64
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.formats.reference_members import one_of
+from keyquorum_core.attestation.formats.reference_fields import one_of
 from keyquorum_core.attestation.nvidia.report import MAX_REPORT_BYTES
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads

@@ -21,10 +21,10 @@ from keyquorum_core.attestation.evidence_type import (
     only_asserted_by_vendor,
 )
 from keyquorum_core.attestation.findings import finding, require
-from keyquorum_core.attestation.formats.claimed_roots import any_root, decoded
 from keyquorum_core.attestation.formats.collateral_files import (
     CollateralFiles,
 )
+from keyquorum_core.attestation.formats.unverified_roots import any_root, decoded
 from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.attestation.nvidia.certificates import claimed_serial, verify_device
 from keyquorum_core.attestation.nvidia.endorsing import ENDORSER, device_chains, ocsp_names

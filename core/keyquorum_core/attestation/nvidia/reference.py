@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from keyquorum_core.attestation.formats.reference_members import bad, one_of, pinned_roots, unique
+from keyquorum_core.attestation.formats.reference_fields import bad, one_of, pinned_roots, unique
 from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS, NVIDIA_RIM_ROOTS
 from keyquorum_core.encoding.strict_json import Fields
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
-from keyquorum_core.attestation.formats.reference_members import bad, hex_values, one_of, pinned_roots, unique, until
+from keyquorum_core.attestation.formats.reference_fields import bad, hex_values, one_of, pinned_roots, unique, until
 from keyquorum_core.attestation.roles import Roles, read_roles
 from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp.bits import GUEST_POLICY, PLATFORM_INFO, describe

@@ -18,10 +18,10 @@ from keyquorum_core.attestation.evidence_type import (
     unwrapped,
 )
 from keyquorum_core.attestation.findings import require
-from keyquorum_core.attestation.formats.claimed_roots import any_root, certificates_of
 from keyquorum_core.attestation.formats.collateral_files import (
     CollateralFiles,
 )
+from keyquorum_core.attestation.formats.unverified_roots import any_root, certificates_of
 from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.attestation.roles import AcceptedImage, end_of
 from keyquorum_core.attestation.roots import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.formats.reference_members import bad, hex_values, pinned_roots, unique, until
+from keyquorum_core.attestation.formats.reference_fields import bad, hex_values, pinned_roots, unique, until
 from keyquorum_core.attestation.roles import Roles, read_roles
 from keyquorum_core.attestation.roots import INTEL_ROOTS
 from keyquorum_core.encoding.strict_json import Fields

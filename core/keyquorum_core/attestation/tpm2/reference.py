@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from keyquorum_core.attestation.formats.reference_members import bad, hex_values, unique
+from keyquorum_core.attestation.formats.reference_fields import bad, hex_values, unique
 from keyquorum_core.attestation.roles import AcceptedImage, Roles, end_of, read_roles
 from keyquorum_core.attestation.tpm2.structures import HashAlgorithm, hash_by_name
 from keyquorum_core.encoding.strict_json import Fields

@@ -18,7 +18,7 @@ from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, is_printable, norma
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
-from keyquorum_core.job.basics import ANYWHERE, DESTINATION
+from keyquorum_core.job.shared_fields import ANYWHERE, DESTINATION
 from keyquorum_core.policy.lists import LIST_KINDS
 
 _CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from keyquorum_core.job.basics import ANYWHERE
+from keyquorum_core.job.shared_fields import ANYWHERE
 from keyquorum_core.offline.policy.controls import (
     AMD,
     GENERATIONS,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import base64
 from contextlib import suppress
 
-from keyquorum_core.attestation.formats.reference_members import bad
+from keyquorum_core.attestation.formats.reference_fields import bad
 from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.attestation.sev_snp.report import REPORT_BYTES, SIGNED_BYTES, read_report
 from keyquorum_core.encoding.strict_json import Fields, loads

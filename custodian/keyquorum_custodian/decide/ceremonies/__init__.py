@@ -1,6 +1,6 @@
 """Whether this custodian takes part in a ceremony: gives seeds, or consents to an erasure (docs/spec/ceremony.md).
 
-- ``seat``: what these checks know, and what the views say about a key
+- ``context``: what these checks know, and what the views say about a key
 - ``steps``: the checks before every step, and the permit
 - ``making``: *generate* and *rotate*
 - ``rebuilding``: *repair* and *replace*, in which seeds leave

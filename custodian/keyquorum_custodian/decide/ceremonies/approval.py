@@ -14,8 +14,8 @@ from typing import Final, Protocol
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.ceremonies.newcomers import is_for_newcomer
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
 from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.decide.replacements import gets_seeds, renews_keys
 

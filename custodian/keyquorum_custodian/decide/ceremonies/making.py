@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import (
     MAX_SCHEDULED_GAP,
@@ -22,6 +21,7 @@ from keyquorum_core.ceremony.plan import (
     check_order,
     check_plan,
 )
+from keyquorum_core.ceremony.single_operator_changes import needs_threshold
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.state import InForce
@@ -30,7 +30,7 @@ from keyquorum_core.crypto.hpke import check_suite
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_key
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 
 _LISTED_BYTES = 200  # more than one epoch takes in a signed list

@@ -8,7 +8,7 @@ from __future__ import annotations
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import CeremonyKind
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 
 
 async def is_for_newcomer(seat: CeremonyFacts, plan: CeremonyPlan) -> bool:

@@ -20,7 +20,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import MAKING, PLAN_LIFETIME, CeremonyKind
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.policy.facts import custodian_entity
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.records import EpochRow
 from keyquorum_custodian.decide.release.policy import Policies
 

@@ -16,7 +16,7 @@ from keyquorum_core.ceremony.make import EpochCertificate, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan, check_plan
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRecordRow, EpochRow, cannot_give
 
 
@@ -136,7 +136,9 @@ async def _check_holds(
             " certified with",
             expected=f"a plan to {expected} it",
             actual=f"a plan to {plan.kind} it",
-            next_step=f"Run `keyquorum key repair` {'without' if expected is CeremonyKind.REPAIR else 'with'} `--replace`.",
+            next_step=(
+                f"Run `keyquorum key repair` {'without' if expected is CeremonyKind.REPAIR else 'with'} `--replace`."
+            ),
         )
     # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
     if plan.kind is CeremonyKind.REPLACE and not seat.has_committed_keys(plan.target):

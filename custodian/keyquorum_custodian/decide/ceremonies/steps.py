@@ -18,11 +18,11 @@ from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Ceremo
 from keyquorum_core.changes.cancellations import require_not_cancelled
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.times import between, moment
+from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.ceremonies.destroying import check_destroying
 from keyquorum_custodian.decide.ceremonies.making import check_making
 from keyquorum_custodian.decide.ceremonies.policy import OwnPolicy
 from keyquorum_custodian.decide.ceremonies.rebuilding import check_rebuilding
-from keyquorum_custodian.decide.ceremonies.seat import CeremonyFacts
 from keyquorum_custodian.decide.permits import StepPermit
 
 

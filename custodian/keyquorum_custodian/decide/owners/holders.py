@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from keyquorum_core.changes.standing import first_named, renamed
+from keyquorum_core.changes.derived_entries import first_named, renamed
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import document_topic
 from keyquorum_core.joining.documents import MEMBERS

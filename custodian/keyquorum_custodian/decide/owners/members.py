@@ -8,7 +8,7 @@ Invariants:
 
 from __future__ import annotations
 
-from keyquorum_core.changes.standing import renamed
+from keyquorum_core.changes.derived_entries import renamed
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from keyquorum_core.ceremony.states import PLAN_SKEW
-from keyquorum_core.changes.standing import renamed
+from keyquorum_core.changes.derived_entries import renamed
 from keyquorum_core.changes.transfers import recovered, retired, steps_from, transfer_topic, transferred
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_custodian.decide.owners.files import AddedByAdmin, JoinRequests

@@ -13,8 +13,8 @@ from contextlib import suppress
 from itertools import chain
 
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, sealer
+from keyquorum_core.changes.derived_entries import first_named, renamed, revoked
 from keyquorum_core.changes.owner_value import OwnerValue, ended
-from keyquorum_core.changes.standing import first_named, renamed, revoked
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import transferred

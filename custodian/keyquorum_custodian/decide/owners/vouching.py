@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from keyquorum_core.changes.standing import first_named, renamed
+from keyquorum_core.changes.derived_entries import first_named, renamed
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.transfers import OwnerTransfer, acceptance_topic, open_transfer, require_accepted, retired
 from keyquorum_core.changes.waiting import Waited

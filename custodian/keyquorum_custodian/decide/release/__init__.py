@@ -1,9 +1,9 @@
 """Whether this custodian releases a share (docs/spec/release.md). Begin with the table ``checks.CHECKS``.
 
 - ``request``: a request, and what follows from its signed bytes
-- ``own``: what the checks know of this custodian itself
+- ``custodian_state``: what the checks know of this custodian itself
 - ``checks``: all checks in their order, and the permit
-- ``leaf``: the ledger entry tells auditors the truth
+- ``ledger_entry``: the ledger entry tells auditors the truth
 - ``delegates``: members and workloads that act for an owner
 - ``job_starts``: a job on a retired epoch began in time
 - ``slots``: requests for small secrets

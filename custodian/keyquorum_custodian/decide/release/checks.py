@@ -45,12 +45,12 @@ from keyquorum_custodian.decide.owners.name_keys import NameKeys
 from keyquorum_custodian.decide.permits import Data, ReleasePermit
 from keyquorum_custodian.decide.records import Epoch, EpochWithSeeds
 from keyquorum_custodian.decide.release.approvals import Approvers
+from keyquorum_custodian.decide.release.custodian_state import CustodianState
 from keyquorum_custodian.decide.release.data_sets import DataSets, OpenedKeys
 from keyquorum_custodian.decide.release.delegates import DelegateChecks, require_allowed
 from keyquorum_custodian.decide.release.job_starts import StartRule
-from keyquorum_custodian.decide.release.leaf import check_names_recipient, check_names_request, check_size
 from keyquorum_custodian.decide.release.leases import LeaseRule
-from keyquorum_custodian.decide.release.own import CustodianState
+from keyquorum_custodian.decide.release.ledger_entry import check_names_recipient, check_names_request, check_size
 from keyquorum_custodian.decide.release.policy import Policies
 from keyquorum_custodian.decide.release.request import ShareRequest, VerifiedRequest, is_service
 from keyquorum_custodian.decide.release.rights import Rights

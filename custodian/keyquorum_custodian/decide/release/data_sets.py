@@ -29,8 +29,8 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.names import Names
 from keyquorum_custodian.decide.permits import Data
-from keyquorum_custodian.decide.release.leaf import LEAF_SKEW
-from keyquorum_custodian.decide.release.own import DataEpochs
+from keyquorum_custodian.decide.release.custodian_state import DataEpochs
+from keyquorum_custodian.decide.release.ledger_entry import LEAF_SKEW
 from keyquorum_custodian.decide.release.rights import Rights, require_sealer
 
 _KEPT: Final = 32

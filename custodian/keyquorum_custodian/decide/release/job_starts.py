@@ -19,13 +19,13 @@ from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.owners import ServiceValue, service_topic
 from keyquorum_core.encoding.names import MAX_INTEGER
+from keyquorum_core.entries.types import JobSubmitted
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
-from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.records import EpochWithSeeds
-from keyquorum_custodian.decide.release.own import AcceptedCheckpoints
+from keyquorum_custodian.decide.release.custodian_state import AcceptedCheckpoints
 from keyquorum_custodian.decide.release.request import FirstEntry
 from keyquorum_custodian.decide.views import ChangeLog
 

@@ -16,6 +16,7 @@ from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.cache import Cache
 from keyquorum_core.operators.bulletin import BulletinKind
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
+from keyquorum_core.policy.decision_point import PolicyDecisionPoint, SteadyTime
 from keyquorum_core.policy.engine import CedarDecision, PolicyEngine
 from keyquorum_core.policy.facts import (
     NEVER_INSPECTED,
@@ -28,7 +29,6 @@ from keyquorum_core.policy.facts import (
 )
 from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.policy.requests import Situation
-from keyquorum_core.policy.seat import PolicyDecisionPoint, SteadyTime
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.decide.views import Sources, View

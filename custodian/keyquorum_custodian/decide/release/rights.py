@@ -43,7 +43,7 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.decide.owners.names import Names
-from keyquorum_custodian.decide.release.own import OldRevocations
+from keyquorum_custodian.decide.release.custodian_state import OldRevocations
 from keyquorum_custodian.decide.views import View
 
 

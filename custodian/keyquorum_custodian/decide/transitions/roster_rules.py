@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
-from keyquorum_core.deciding import is_commit_quorum, meets_commit_quorums
+from keyquorum_core.commit_quorums import is_commit_quorum, meets_commit_quorums
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.operators.succession import only_adds

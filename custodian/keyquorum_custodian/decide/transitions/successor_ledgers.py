@@ -14,8 +14,8 @@ from typing import Final
 
 from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.entries.types import SuccessorLedgerEntry
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.leaves.types import SuccessorLedgerEntry
 
 LACKS_COMMITTED: Final = "it does not begin with the committed changes of the old ledger"
 OLD_ORIGIN: Final = "it has the origin of an earlier ledger, so the next one needs an unused --origin"

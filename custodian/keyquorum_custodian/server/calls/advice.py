@@ -11,21 +11,21 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.job.basics import MAX_DATA_SETS
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.shared_fields import MAX_DATA_SETS
 from keyquorum_core.policy.advice import known_classifications
+from keyquorum_core.policy.early_denials import require_possible
 from keyquorum_core.policy.facts import DataFacts, JobFacts
-from keyquorum_core.policy.foresight import require_possible
 from keyquorum_core.release.key_request import open_owned, peek_request
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
+from keyquorum_custodian.dry_runs.stored_subjects import read_stored
+from keyquorum_custodian.dry_runs.verdicts import VerdictCache
 from keyquorum_custodian.keys.seeds import can_open
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.outlook.stored import read_stored
-from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_protos.v1 import advice_pb2 as pb
 from keyquorum_protos.v1 import advice_pb2_grpc as rpc
 from keyquorum_protos.v1.outlook_pb2 import ShowSubjectsRequest, ShowSubjectsResponse
-from keyquorum_runtime.outlook.subjects import HANDLE, split_handles
+from keyquorum_runtime.readiness.subjects import HANDLE, split_handles
 from keyquorum_runtime.rpc.errors import to_status
 
 _MAX_SHOWN = 100

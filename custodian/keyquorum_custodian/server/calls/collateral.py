@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry, Gauge
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.workloads import IssuerKeys
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.decide.collateral import committed_appointment
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.trust.collateral import KeptCollateral

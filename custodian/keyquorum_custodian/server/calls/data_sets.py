@@ -7,7 +7,7 @@ from typing import Any
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.datasets.sealing_key import endorse
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.decide.release.new_data import for_new_data, permit_endorsement
 from keyquorum_custodian.keys.seeds import public_keys
 from keyquorum_custodian.node import CustodianNode

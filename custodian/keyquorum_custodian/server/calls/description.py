@@ -22,9 +22,9 @@ from keyquorum_core.policy.bundle import POLICY_KIND, policy_kind
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
 from keyquorum_custodian.backup.records import newest_backup, record_version
+from keyquorum_custodian.dry_runs import expiries as outlook
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.outlook import ends as outlook
 from keyquorum_custodian.server.calls.operator_recovery import state_message
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
 from keyquorum_protos.v1 import custodian_pb2 as pb

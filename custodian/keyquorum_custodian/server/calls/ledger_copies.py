@@ -13,16 +13,16 @@ from typing import Any, Final
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.merkle import MAX_SIZE
 from keyquorum_core.ledger.segments import Segment
+from keyquorum_custodian.dry_runs.verdicts import VerdictCache
 from keyquorum_custodian.ledger.copies import FILE, MAX_LEAVES, EntryCopies
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.outlook.verdicts import VerdictCache
 from keyquorum_custodian.server.calls.coordinators import ActiveCoordinators
 from keyquorum_custodian.server.calls.description import CustodianDescriber
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1 import ledger_copies_pb2_grpc as rpc
 from keyquorum_protos.v1.changes_pb2 import Question
-from keyquorum_runtime.outlook.subjects import split_handles
+from keyquorum_runtime.readiness.subjects import split_handles
 from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.paging import PAGE_BYTES
 

@@ -9,11 +9,11 @@ from typing import Any
 
 from keyquorum_core.backup.file import BackupWriter
 from keyquorum_core.backup.records import BackupBodyRecord
-from keyquorum_core.backup.testimony import TESTIMONY_VERSION
+from keyquorum_core.backup.recovery_statements import TESTIMONY_VERSION
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.backup.create import Snapshot
 from keyquorum_custodian.backup.records import backups, destroyed_epochs, forget_backups, record_backup, unlisted
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as rpc

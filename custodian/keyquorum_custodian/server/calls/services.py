@@ -21,7 +21,7 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.backup.records import containing, unlisted
-from keyquorum_custodian.decide.ceremonies.seat import Offload
+from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.decide.documents import Accepted
 from keyquorum_custodian.decide.records import ApprovalRow
 from keyquorum_custodian.metrics import CustodianMetrics

@@ -13,13 +13,13 @@ from typing import Final, Protocol
 from keyquorum_core.datasets.body import BodyCipher
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.transfer import patient
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.data_download import cache_of
-from keyquorum_gpu_worker.coordinator.transfer import patient
-from keyquorum_gpu_worker.streaming.server import FuseServer
-from keyquorum_gpu_worker.streaming.tree import read_tree
-from keyquorum_gpu_worker.streaming.window import AbandonedError, BlockWindow
+from keyquorum_gpu_worker.data.download import cache_of
+from keyquorum_gpu_worker.data.streaming.server import FuseServer
+from keyquorum_gpu_worker.data.streaming.tree import read_tree
+from keyquorum_gpu_worker.data.streaming.window import AbandonedError, BlockWindow
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.caller.transfer import Waits
@@ -29,7 +29,7 @@ _SERVING: set[asyncio.Task[None]] = set()  # the event loop keeps only weak refe
 
 
 class Mount(Protocol):
-    """A function of :mod:`keyquorum_gpu_worker.jail.fuse`."""
+    """A function of :mod:`keyquorum_gpu_worker.sandbox.fuse`."""
 
     def __call__(self, target: Path, *, folder: bool) -> int: ...
 

@@ -21,10 +21,10 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Final
 
-from keyquorum_gpu_worker.jail.fuse import READ_AHEAD
-from keyquorum_gpu_worker.streaming.page_cache import PIECE_BYTES, PageCache
-from keyquorum_gpu_worker.streaming.tree import FileNode
-from keyquorum_gpu_worker.streaming.window import AbandonedError, BlockWindow
+from keyquorum_gpu_worker.data.streaming.page_cache import PIECE_BYTES, PageCache
+from keyquorum_gpu_worker.data.streaming.tree import FileNode
+from keyquorum_gpu_worker.data.streaming.window import AbandonedError, BlockWindow
+from keyquorum_gpu_worker.sandbox.fuse import READ_AHEAD
 
 _IN: Final = struct.Struct("=IIQQIIII")
 _OUT: Final = struct.Struct("=IiQ")

@@ -1,16 +1,14 @@
 """One attempt to run a job, after the worker has got its key.
 
-- ``surroundings``: the connections, clocks and settings that all jobs share
+- ``context``: the connections, clocks and settings that all jobs share
 - ``execution``: unpacks the job, runs it, and encrypts its output
 - ``trial``: runs a job on sample data, without a cluster
-- ``data``: the job's data sets, and the limits of their grants
 - ``outputs``: chooses the files of the result
 - ``bundle``: finds the job's own bundle, or that of its array
-- ``interim``: the live log and the checkpoints of a job that runs
+- ``live_artifacts``: the live log and the checkpoints of a job that runs
 - ``checkpoints``: when checkpoints are uploaded, and which one is restored
 - ``steps``: whether a trainer has finished writing its newest step
 - ``ranks``: one rank of a job on several machines
 - ``snapshot``: encrypts a folder that the job may be changing
-- ``holding``: encrypts a result to the data's owners
 - ``channel``: leads the owner's channel to the job
 """

@@ -16,9 +16,9 @@ from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.attachments import NO_DIGEST, SHARED, SHARED_KIND, SharedBundle, StoredPart
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.private import MAX_PRIVATE, find_private, reveal
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.transfer import download_through
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.transfer import download_through
 from keyquorum_runtime.caller.transfer import Waits
 
 T = TypeVar("T")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.coordinator.channels import ChannelEnd, ChannelTarget
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.channels import ChannelEnd, ChannelTarget
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease
 

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.job.interim import CHECKPOINT_KINDS
-from keyquorum_gpu_worker.attempt.snapshot import MAX_ENTRIES, CheckpointSnapshots, FilesChangedError, Listing
-from keyquorum_gpu_worker.attempt.steps import TrainingSteps
-from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.transfer import download_through, upload
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.transfer import download_through, upload
+from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
+from keyquorum_gpu_worker.jobs.attempt.snapshot import MAX_ENTRIES, CheckpointSnapshots, FilesChangedError, Listing
+from keyquorum_gpu_worker.jobs.attempt.steps import TrainingSteps
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 _LOOK_SECONDS: Final = 1.1  # the coordinator orders checkpoints by whole seconds

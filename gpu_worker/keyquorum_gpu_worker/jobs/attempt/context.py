@@ -9,14 +9,14 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.coordinator.connection import CoordinatorLink
-from keyquorum_gpu_worker.coordinator.heartbeat import HEARTBEAT_SECONDS, Heartbeat
-from keyquorum_gpu_worker.coordinator.telemetry import TELEMETRY_SECONDS
-from keyquorum_gpu_worker.environment.provider import Provider
+from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
+from keyquorum_gpu_worker.cluster.heartbeat import HEARTBEAT_SECONDS, Heartbeat
+from keyquorum_gpu_worker.cluster.telemetry import TELEMETRY_SECONDS
 from keyquorum_gpu_worker.evidence import Collection
-from keyquorum_gpu_worker.jail.runner import LOG_BYTES
+from keyquorum_gpu_worker.jobs.environment.provider import Provider
 from keyquorum_gpu_worker.lease import boottime
 from keyquorum_gpu_worker.machine.gpus import Gpu
+from keyquorum_gpu_worker.sandbox.runner import LOG_BYTES
 from keyquorum_runtime.caller.transfer import Waits
 
 

@@ -14,28 +14,28 @@ from typing import BinaryIO, cast
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
-from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import SMALL_BYTES, Manifest
-from keyquorum_gpu_worker.attempt.bundle import find_bundle, revealed, stored_apart
-from keyquorum_gpu_worker.attempt.channel import JobChannel
-from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
-from keyquorum_gpu_worker.attempt.interim import Interim
-from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
-from keyquorum_gpu_worker.attempt.surroundings import JobInterruptedError, JobLostError, Surroundings
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
-from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
-from keyquorum_gpu_worker.environment.provider import Environment
-from keyquorum_gpu_worker.jail.head_start import HeadStart
-from keyquorum_gpu_worker.jail.runner import JobRun, run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_core.job.shared_fields import CHANNEL
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.heartbeat import Heartbeat
+from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
+from keyquorum_gpu_worker.data.data_sets import JobData
+from keyquorum_gpu_worker.jobs.attempt.bundle import find_bundle, revealed, stored_apart
+from keyquorum_gpu_worker.jobs.attempt.channel import JobChannel
+from keyquorum_gpu_worker.jobs.attempt.context import JobInterruptedError, JobLostError, Surroundings
+from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
+from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
+from keyquorum_gpu_worker.jobs.environment.provider import Environment
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
+from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact, Unpacking, room_for_files, seal_log, seal_output
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
-from keyquorum_gpu_worker.plaintext import EncryptedArtifact, Unpacking, room_for_files, seal_log, seal_output
+from keyquorum_gpu_worker.sandbox.early_start import HeadStart
+from keyquorum_gpu_worker.sandbox.runner import JobRun, run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
+from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter
 
 _TERMINATED = frozenset({-signal.SIGTERM, 128 + signal.SIGTERM, -signal.SIGKILL})
 """Exit codes of a job that got SIGTERM, of its shell, and of one whose supervisor got it."""

@@ -11,19 +11,19 @@ from typing import Final
 
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.job.interim import MAX_PIECE, checkpoint_binding, seal_piece
-from keyquorum_gpu_worker.attempt.checkpoints import Checkpoints
-from keyquorum_gpu_worker.attempt.snapshot import CheckpointSnapshots
-from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
-from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
-from keyquorum_gpu_worker.coordinator.transfer import patient
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_core.job.live_artifacts import MAX_PIECE, checkpoint_binding, seal_piece
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.heartbeat import Heartbeat
+from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
+from keyquorum_gpu_worker.cluster.transfer import patient
+from keyquorum_gpu_worker.jobs.attempt.checkpoints import Checkpoints
+from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
+from keyquorum_gpu_worker.jobs.attempt.snapshot import CheckpointSnapshots
 from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, ignored, to_verify
 from keyquorum_runtime.rpc.retry import insist
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, to_verify
 
 _LOG_SECONDS: Final = 0.5
 _SLOWING: Final = 0.001  # seconds more after each piece, so that 30 days need less than 100,000 pieces

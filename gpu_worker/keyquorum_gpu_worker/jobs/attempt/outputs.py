@@ -20,10 +20,10 @@ from pathlib import Path
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.job.bundle import BLOCK_BYTES, LARGEST_FILE
 from keyquorum_core.job.bundle_names import NameSet, split_name
-from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS
-from keyquorum_gpu_worker.jail.limits import setting
-from keyquorum_gpu_worker.jail.own_root import inside
-from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, MAX_ENTRIES, ScratchFolder
+from keyquorum_gpu_worker.sandbox.launcher import OWN_FOLDERS
+from keyquorum_gpu_worker.sandbox.limits import setting
+from keyquorum_gpu_worker.sandbox.own_root import inside
+from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, MAX_ENTRIES, ScratchFolder
 
 NOTES = "keyquorum-notes.txt"
 _NOTES_BYTES = 256 << 10

@@ -20,7 +20,7 @@ from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.bundle import BundleLimits, read_bundle, write_bundle
-from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, ScratchFolder, failure, remove_tree
+from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, ScratchFolder, failure, remove_tree
 
 MAX_ENTRIES: Final = 4096
 _UNFINISHED: Final = ".tmp"

@@ -12,13 +12,13 @@ from pathlib import Path
 from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
-from keyquorum_gpu_worker.environment.provider import Environment, Provider
-from keyquorum_gpu_worker.jail.runner import JobRun, run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, sweep
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user
+from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
+from keyquorum_gpu_worker.jobs.environment.provider import Environment, Provider
+from keyquorum_gpu_worker.jobs.plaintext import unpack
 from keyquorum_gpu_worker.machine.gpus import find_gpus, take_gpus
-from keyquorum_gpu_worker.plaintext import unpack
+from keyquorum_gpu_worker.sandbox.runner import JobRun, run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base, sweep
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
 
 
 def copy_sample(sample: Path, target: Path, user: int | None) -> None:

@@ -25,14 +25,14 @@ from pathlib import Path
 from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_core.job.attachments import ImageConfig
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.environment.software import install
-from keyquorum_gpu_worker.jail import landlock
-from keyquorum_gpu_worker.jail.runner import CHECK_SECONDS, JobRun, probe, run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.jail.specification import Setup, choose_user, interpreter_folders
+from keyquorum_gpu_worker.jobs.environment.software import install
+from keyquorum_gpu_worker.jobs.network.private import Network
+from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
 from keyquorum_gpu_worker.machine.gpus import Gpu
-from keyquorum_gpu_worker.network.private import Network
-from keyquorum_gpu_worker.network.settings import NetworkSettings
+from keyquorum_gpu_worker.sandbox import landlock
+from keyquorum_gpu_worker.sandbox.runner import CHECK_SECONDS, JobRun, probe, run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
+from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user, interpreter_folders
 
 _NAMESPACES = (
     "Allow user namespaces: `worker.namespaces` in the chart, `namespaces` in admission.toml, RestrictNamespaces in "

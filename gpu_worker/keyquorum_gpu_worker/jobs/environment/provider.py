@@ -15,19 +15,19 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, SOFTWARE, ImageConfig, read_secrets
-from keyquorum_core.job.basics import CHANNEL
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
-from keyquorum_gpu_worker.environment.checks import ProbeOutcome, check_installers, check_network, check_sandbox
-from keyquorum_gpu_worker.environment.driver import CDI_FOLDERS, PROGRAMS, GpuDriver, find_driver
-from keyquorum_gpu_worker.environment.egress import Networks, Note, Relay
-from keyquorum_gpu_worker.environment.software import install
-from keyquorum_gpu_worker.environment.software_cache import Shelf
-from keyquorum_gpu_worker.jail import fuse
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, remove_tree
-from keyquorum_gpu_worker.jail.specification import PATH, Setup
-from keyquorum_gpu_worker.network.settings import NetworkSettings
-from keyquorum_gpu_worker.plaintext import FileWriter, room_for_files
+from keyquorum_core.job.shared_fields import CHANNEL
+from keyquorum_gpu_worker.jobs.environment.checks import ProbeOutcome, check_installers, check_network, check_sandbox
+from keyquorum_gpu_worker.jobs.environment.driver import CDI_FOLDERS, PROGRAMS, GpuDriver, find_driver
+from keyquorum_gpu_worker.jobs.environment.egress import Networks, Note, Relay
+from keyquorum_gpu_worker.jobs.environment.software import install
+from keyquorum_gpu_worker.jobs.environment.software_cache import Shelf
+from keyquorum_gpu_worker.jobs.network.settings import NetworkSettings
+from keyquorum_gpu_worker.jobs.plaintext import FileWriter, room_for_files
+from keyquorum_gpu_worker.sandbox import fuse
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, remove_tree
+from keyquorum_gpu_worker.sandbox.specification import PATH, Setup
 from keyquorum_runtime.disk.files import read_bytes
 
 ALWAYS = frozenset(

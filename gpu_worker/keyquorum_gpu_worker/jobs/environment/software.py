@@ -13,9 +13,9 @@ from pathlib import Path
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import ImageConfig
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail.runner import run_job
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, measure
-from keyquorum_gpu_worker.jail.specification import Setup
+from keyquorum_gpu_worker.sandbox.runner import run_job
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, measure
+from keyquorum_gpu_worker.sandbox.specification import Setup
 
 _MOST_FILES = 1_000_000
 _INSTALL_SECONDS = 3600

@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 from keyquorum_core.errors import UnavailableError
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 
 KEPT_SECONDS = 15 * 60
 _MOST_KEPT = 8

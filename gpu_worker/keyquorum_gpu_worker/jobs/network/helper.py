@@ -1,7 +1,7 @@
 """Two child processes of the worker, for steps that cannot be undone. Their arguments contain no key.
 
-``python -I -m keyquorum_gpu_worker.network.helper STEP FD PROGRAM NUMBER…`` answers on the socket FD with one message.
-It has names with a descriptor for each, or ``!`` and the cause of a failure. PROGRAM is wireguard-go, if any.
+``python -I -m keyquorum_gpu_worker.jobs.network.helper STEP FD PROGRAM NUMBER…`` answers on the socket FD with one
+message. It has names with a descriptor for each, or ``!`` and the cause of a failure. PROGRAM is wireguard-go, if any.
 
 * ``namespace RANK MTU`` makes the job's network namespace and its interface, and ends.
 * ``wireguard-go TUN`` confines itself and becomes that program.
@@ -21,9 +21,9 @@ import socket
 import struct
 import sys
 
-from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, own_root, seccomp
-from keyquorum_gpu_worker.network.layout import INTERFACE, NETMASK, PULSE_PORT, address_of
-from keyquorum_gpu_worker.network.netlink import attribute, nested, request
+from keyquorum_gpu_worker.jobs.network.layout import INTERFACE, NETMASK, PULSE_PORT, address_of
+from keyquorum_gpu_worker.jobs.network.netlink import attribute, nested, request
+from keyquorum_gpu_worker.sandbox import kernel, landlock, namespaces, own_root, seccomp
 
 _SIOCSIFFLAGS, _SIOCSIFADDR, _SIOCSIFNETMASK, _SIOCSIFMTU, _SIOCGIFINDEX = 0x8914, 0x8916, 0x891C, 0x8922, 0x8933
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR, _IFF_UP = 0x4004_54CA, 1, 0x1000, 0x4000, 1

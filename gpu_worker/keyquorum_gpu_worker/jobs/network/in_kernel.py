@@ -6,9 +6,9 @@ import contextlib
 import socket
 import struct
 
-from keyquorum_gpu_worker.network.layout import INTERFACE
-from keyquorum_gpu_worker.network.netlink import attribute, nested, request
-from keyquorum_gpu_worker.network.settings import Endpoint
+from keyquorum_gpu_worker.jobs.network.layout import INTERFACE
+from keyquorum_gpu_worker.jobs.network.netlink import attribute, nested, request
+from keyquorum_gpu_worker.jobs.network.settings import Endpoint
 
 _CONTROLLER, _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 16, 3, 1, 2
 _SET_DEVICE = 1

@@ -13,13 +13,13 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.times import duration
-from keyquorum_gpu_worker.jail.specification import JobNetwork, Setup
-from keyquorum_gpu_worker.network import variables
-from keyquorum_gpu_worker.network.in_kernel import KernelDevice
-from keyquorum_gpu_worker.network.layout import MOST_RANKS, address_of, name_of
-from keyquorum_gpu_worker.network.pulse import Pulse
-from keyquorum_gpu_worker.network.settings import Endpoint, NetworkSettings
-from keyquorum_gpu_worker.network.userspace import UserspaceDevice, start_helper
+from keyquorum_gpu_worker.jobs.network import variables
+from keyquorum_gpu_worker.jobs.network.in_kernel import KernelDevice
+from keyquorum_gpu_worker.jobs.network.layout import MOST_RANKS, address_of, name_of
+from keyquorum_gpu_worker.jobs.network.pulse import Pulse
+from keyquorum_gpu_worker.jobs.network.settings import Endpoint, NetworkSettings
+from keyquorum_gpu_worker.jobs.network.userspace import UserspaceDevice, start_helper
+from keyquorum_gpu_worker.sandbox.specification import JobNetwork, Setup
 
 _NEEDS = (
     "Allow namespaces. Then run the worker as root on a kernel with WireGuard, or install wireguard-go and allow "

@@ -12,7 +12,7 @@ import socket
 import threading
 import time
 
-from keyquorum_gpu_worker.network.layout import PULSE_PORT, address_of
+from keyquorum_gpu_worker.jobs.network.layout import PULSE_PORT, address_of
 
 _SECONDS = 1.0
 

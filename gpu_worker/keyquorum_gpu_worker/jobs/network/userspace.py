@@ -13,15 +13,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from keyquorum_gpu_worker.network.settings import Endpoint
+from keyquorum_gpu_worker.jobs.network.settings import Endpoint
 
 _PATIENCE = 60.0
 _FOLDERS = "/usr/local/bin:/usr/bin:/usr/local/sbin:/usr/sbin"
 
 
 def start_helper(stack: ExitStack, step: str, *arguments: str, keep: tuple[int, ...] = ()) -> dict[str, int]:
-    """Start :mod:`~keyquorum_gpu_worker.network.helper`, and return its descriptors. ``stack`` closes them, and ends
-    the process. Raises :class:`OSError`."""
+    """Start :mod:`~keyquorum_gpu_worker.jobs.network.helper`, and return its descriptors. ``stack`` closes them, and
+    ends the process. Raises :class:`OSError`."""
     found = shutil.which("wireguard-go", path=f"{os.environ.get('PATH') or _FOLDERS}:{_FOLDERS}")
     arguments = (os.path.realpath(found) if found else "", *arguments)
     # The kernel kills the child when the thread that started it ends. This one lives as long as the stack.

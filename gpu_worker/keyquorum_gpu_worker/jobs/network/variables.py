@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from importlib.resources import files
 
-from keyquorum_gpu_worker.jail.specification import NETWORK_PROGRAMS
-from keyquorum_gpu_worker.network.layout import INTERFACE, name_of
+from keyquorum_gpu_worker.jobs.network.layout import INTERFACE, name_of
+from keyquorum_gpu_worker.sandbox.specification import NETWORK_PROGRAMS
 
 _PORT = "29500"
 _LAUNCHERS = (

@@ -1,4 +1,4 @@
-"""Runs one job that the pool has claimed: ``python -m keyquorum_gpu_worker.pool.child FOLDER CPU…``.
+"""Runs one job that the pool has claimed: ``python -m keyquorum_gpu_worker.jobs.pool.child FOLDER CPU…``.
 
 The job and the pool's roster come on standard input, as one line with two words of hex. The job's end goes to standard
 output as JSON. When standard input is closed, the job is stopped and given back, so it never outlives the pool.
@@ -20,7 +20,7 @@ from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.stopping import run_until_stopped
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, as_unverified
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified
 from keyquorum_runtime.system import logs
 from keyquorum_runtime.system.lifetime import run_service
 from keyquorum_runtime.system.process import harden

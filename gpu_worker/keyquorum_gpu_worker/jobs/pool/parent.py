@@ -12,11 +12,11 @@ from typing import Any, cast
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import peek_manifest
-from keyquorum_gpu_worker.job_end import JobEnd
+from keyquorum_gpu_worker.jobs.outcome import JobEnd
 from keyquorum_gpu_worker.machine.shares import MachinePart
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.system.logs import logger
 
@@ -105,7 +105,7 @@ class JobPool:
 
     async def _in_process(self, job: UnverifiedValue[pb.Job], share: MachinePart) -> bytes:
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "keyquorum_gpu_worker.pool.child"),
+            *(sys.executable, "-P", "-m", "keyquorum_gpu_worker.jobs.pool.child"),
             *map(str, (self._directory, *share.cpus)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,

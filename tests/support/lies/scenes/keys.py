@@ -9,10 +9,10 @@ from functools import partial
 from pathlib import Path
 
 import keyquorum
-from keyquorum.admin.operators.orders import peek_order
-from keyquorum.data.age.recipient import RecipientFile
-from keyquorum.data.age.stanza import FILE_KEY_BYTES, Stanza
-from keyquorum.gateway.callers import add_caller
+from keyquorum.addons.gateway.callers import add_caller
+from keyquorum.admin.keys.orders import peek_order
+from keyquorum.secrets.age.recipient import RecipientFile
+from keyquorum.secrets.age.stanza import FILE_KEY_BYTES, Stanza
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.owners import (
     cipher_topic,

@@ -11,10 +11,10 @@ from contextlib import closing
 from pathlib import Path
 
 import keyquorum
-from keyquorum.admin.collateral.folder import ADDRESSES
-from keyquorum.admin.inbox import Inbox
-from keyquorum.admin.inbox.joining import begin
-from keyquorum.admin.inbox.planning import plan
+from keyquorum.addons.collateral.folder import ADDRESSES
+from keyquorum.admin.proposals import Inbox
+from keyquorum.admin.proposals.joining import begin
+from keyquorum.admin.proposals.planning import plan
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY

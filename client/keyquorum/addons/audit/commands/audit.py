@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.ui import auditor, output
+from keyquorum.addons.audit.commands import options
+from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.signals import stop_event
 from keyquorum_core.errors import KeyquorumError
@@ -21,8 +22,8 @@ from keyquorum_runtime.terminal.durations import duration_option
 from keyquorum_runtime.waiting import set_within
 
 if TYPE_CHECKING:
-    from keyquorum.admin.audit.events import MonitorEvent
-    from keyquorum.admin.audit.watch import Monitor
+    from keyquorum.addons.audit.events import MonitorEvent
+    from keyquorum.addons.audit.watch import Monitor
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum_core.ledger.log_trust import LogTrust
 
@@ -53,12 +54,12 @@ def report(
             " certified as canaries if the coordinator answers, and otherwise the key named canary.",
         ),
     ] = None,
-    log: auditor.LogOption = None,
-    roster: auditor.RosterOption = None,
-    operators: auditor.OperatorsOption = None,
-    roster_sha256: auditor.RosterPinOption = None,
-    ca: auditor.CaOption = None,
-    wait: auditor.WaitOption = auditor.WAIT,
+    log: options.LogOption = None,
+    roster: options.RosterOption = None,
+    operators: options.OperatorsOption = None,
+    roster_sha256: options.RosterPinOption = None,
+    ca: options.CaOption = None,
+    wait: options.WaitOption = options.WAIT,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
@@ -67,17 +68,17 @@ def report(
     Verifies the whole log first. The report lists releases, refusals, evidence, ceremonies, drills and alarms, with an
     inclusion proof for each. It is one HTML page and one JSON file.
     """
-    from keyquorum.admin.audit.report import make_report
+    from keyquorum.addons.audit.report import make_report
 
     now = int(time.time())
-    first, last = auditor.moment(begin, now, "--from"), now + 1 if end is None else auditor.moment(end, now, "--to")
+    first, last = options.moment(begin, now, "--from"), now + 1 if end is None else options.moment(end, now, "--to")
     if first >= last:
         raise typer.BadParameter("--from must be before --to")
-    auditor.follow_roster(log, profile, roster)
-    who = auditor.auditor_of(profile, roster, operators, roster_sha256)
+    options.follow_roster(log, profile, roster)
+    who = options.auditor_of(profile, roster, operators, roster_sha256)
     canaries = canary or _canaries(profile if roster is None else None)
     with bars() as show:
-        made = auditor.read_log(
+        made = options.read_log(
             who,
             log,
             ca,
@@ -88,14 +89,14 @@ def report(
         output.note(f"INCOMPLETE: {made.gap}")
     if as_json:
         files = {"html": str(made.html), "json": str(made.json), "rows": made.rows, "gap": made.gap}
-        facts = auditor.checkpoint_facts(made.verified.latest)
+        facts = options.checkpoint_facts(made.verified.latest)
         output.emit({**facts, "from": first, "to": last, "summary": found.as_dict(), **files})
         return
     output.table(
         "",
         ("", ""),
         [
-            *auditor.checkpoint_rows(made.verified.latest),
+            *options.checkpoint_rows(made.verified.latest),
             ("releases", f"{found.to_workers} to workers, {found.to_owners} to owners"),
             ("on development hardware", found.development),
             ("refusals", sum(found.refusals.values())),
@@ -152,12 +153,12 @@ def watch(
             show_default=False,
         ),
     ] = None,
-    log: auditor.LogOption = None,
-    roster: auditor.RosterOption = None,
-    operators: auditor.OperatorsOption = None,
-    roster_sha256: auditor.RosterPinOption = None,
-    ca: auditor.CaOption = None,
-    wait: auditor.WaitOption = auditor.WAIT,
+    log: options.LogOption = None,
+    roster: options.RosterOption = None,
+    operators: options.OperatorsOption = None,
+    roster_sha256: options.RosterPinOption = None,
+    ca: options.CaOption = None,
+    wait: options.WaitOption = options.WAIT,
     profile: output.ProfileOption = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print each event as one line of JSON.")] = False,
 ) -> None:
@@ -168,28 +169,28 @@ def watch(
 
     Exit status: 0 no alarm, 1 an alarm, 2 wrong usage, 3 no alarm but the log could not be checked.
     """
-    from keyquorum.admin.audit.watch import Monitor, Watching
-    from keyquorum.admin.audit.watch_state import WatchState
+    from keyquorum.addons.audit.watch import Monitor, Watching
+    from keyquorum.addons.audit.watch_state import WatchState
     from keyquorum_core.encoding.names import KEY_ID, check
 
     def trusted() -> LogTrust:
-        return auditor.auditor_of(profile, roster, operators, roster_sha256).trust
+        return options.auditor_of(profile, roster, operators, roster_sha256).trust
 
     kept = WatchState(state, evidence or state.with_name(state.name + ".evidence"))
     voice = _Voice(as_json, filtered=not once)
     watching = Watching(frozenset(key or ()), max_age, wait, max_decision_age)
 
     async def follow(source: LogSource) -> None:
-        catch_up = partial(auditor.follow_roster, log, profile, roster)
+        catch_up = partial(options.follow_roster, log, profile, roster)
         await _follow(Monitor(source, trusted, kept, watching), voice, None if once else interval, catch_up)
 
     try:
         for name in key or ():
             check(KEY_ID, name, "key id")
-        auditor.follow_roster(log, profile, roster)
-        who = auditor.auditor_of(profile, roster, operators, roster_sha256)
+        options.follow_roster(log, profile, roster)
+        who = options.auditor_of(profile, roster, operators, roster_sha256)
         with kept.held():
-            auditor.read_log(who, log, ca, follow)
+            options.read_log(who, log, ca, follow)
     except KeyquorumError as error:
         if not as_json:
             raise
@@ -240,7 +241,7 @@ class _Voice:
 
 async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch_up: Callable[[], None]) -> None:
     """Checks the log again and again until a signal stops it. Without an interval, checks it once."""
-    from keyquorum.admin.audit.events import EventKind, MonitorEvent
+    from keyquorum.addons.audit.events import EventKind, MonitorEvent
 
     stop = stop_event()
     first = True
@@ -270,7 +271,7 @@ async def _follow(monitor: Monitor, voice: _Voice, interval: float | None, catch
 
 
 async def _look(monitor: Monitor, voice: _Voice, first: bool) -> None:
-    from keyquorum.admin.audit.events import EventKind, MonitorEvent
+    from keyquorum.addons.audit.events import EventKind, MonitorEvent
 
     try:
         if not first:

@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.ui import auditor, output
+from keyquorum.addons.audit.commands import options
+from keyquorum.cli.ui import output
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 from keyquorum_runtime.terminal.durations import duration_option
 
 if TYPE_CHECKING:
-    from keyquorum.admin.audit.exposure import Exposed, Suspect, WorkerReleases
+    from keyquorum.addons.audit.exposure import Exposed, Suspect, WorkerReleases
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum.cluster.ledger.trust import Auditor
     from keyquorum_core.attestation.inventory import Inventory
@@ -45,12 +46,12 @@ def exposure(
             least=1, whole=True, help="How recently a commit quorum must have cosigned the log. Default: 1h."
         ),
     ] = 3600,
-    log: auditor.LogOption = None,
-    roster: auditor.RosterOption = None,
-    operators: auditor.OperatorsOption = None,
-    roster_sha256: auditor.RosterPinOption = None,
-    ca: auditor.CaOption = None,
-    wait: auditor.WaitOption = auditor.WAIT,
+    log: options.LogOption = None,
+    roster: options.RosterOption = None,
+    operators: options.OperatorsOption = None,
+    roster_sha256: options.RosterPinOption = None,
+    ca: options.CaOption = None,
+    wait: options.WaitOption = options.WAIT,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
@@ -61,16 +62,16 @@ def exposure(
 
     Exit status: 0 the list is complete, 1 an error, 2 wrong usage, 3 the list may lack releases.
     """
-    from keyquorum.admin.audit.exposure import Suspect, WorkerReleases
-    from keyquorum.cluster.ledger.decision import CommitStatus, look_for_decision
+    from keyquorum.addons.audit.exposure import Suspect, WorkerReleases
+    from keyquorum.cluster.ledger.commit_check import CommitStatus, look_for_decision
     from keyquorum.cluster.ledger.verification import verify_log
 
     now = int(time.time())
-    releases = WorkerReleases(auditor.moment(begin, now, "--from"))
+    releases = WorkerReleases(options.moment(begin, now, "--from"))
     if releases.begin > now:
         raise typer.BadParameter("this time is in the future", param_hint="--from")
-    auditor.follow_roster(log, profile, roster)
-    who = auditor.auditor_of(profile, roster, operators, roster_sha256)
+    options.follow_roster(log, profile, roster)
+    who = options.auditor_of(profile, roster, operators, roster_sha256)
     inventories = _inventories(inventory or [], profile if roster is None else None)
     suspect = Suspect.named(machine, inventories)
 
@@ -81,7 +82,7 @@ def exposure(
         )
         return latest, decision, await _find(releases, suspect, profile)
 
-    latest, decision, found = auditor.read_log(who, log, ca, read)
+    latest, decision, found = options.read_log(who, log, ca, read)
     until = min(decision.decided_at, latest.quorum_time)
     gaps = _gaps(releases, who, decision.doubt, fresh=until >= now - max_age)
     data_sets: dict[str, bool] = {}
@@ -91,7 +92,7 @@ def exposure(
     if as_json:
         output.emit(
             {
-                **auditor.checkpoint_facts(latest),
+                **options.checkpoint_facts(latest),
                 "machine": machine,
                 "hardware": hardware,
                 "inventory_versions": [each.version for each in inventories],
@@ -115,8 +116,8 @@ def exposure(
 
 
 def _inventories(files: list[Path], profile: Path | None) -> list[Inventory]:
-    from keyquorum.admin.inbox.joining import register_of
-    from keyquorum.admin.operators.bulletins import read_as
+    from keyquorum.admin.documents.bulletins import read_as
+    from keyquorum.admin.proposals.joining import register_of
     from keyquorum_core.attestation.inventory import INVENTORY
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
     from keyquorum_runtime.disk.files import read_bytes
@@ -134,7 +135,7 @@ def _inventories(files: list[Path], profile: Path | None) -> list[Inventory]:
 
 async def _find(releases: WorkerReleases, suspect: Suspect, profile: Path | None) -> list[Exposed]:
     """Gets the evidence from the profile's coordinator. Evidence that does not come counts as withheld."""
-    from keyquorum.admin.audit.exposure import exposure
+    from keyquorum.addons.audit.exposure import exposure
     from keyquorum.cluster.connection import ClientConnection
     from keyquorum.cluster.profile import load_profile
     from keyquorum_protos.v1.coordinator_pb2 import GetEvidenceRequest

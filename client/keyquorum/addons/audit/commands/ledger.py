@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.ui import auditor, output
+from keyquorum.addons.audit.commands import options
+from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.terminal.durations import duration_option
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.ledger.decision import CommitStatus
+    from keyquorum.cluster.ledger.commit_check import CommitStatus
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum.cluster.ledger.verification import VerifiedLog
     from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
@@ -35,13 +36,13 @@ def _oldest(max_age: int | None) -> int:
 def checkpoint(
     out: Annotated[Path | None, typer.Option(help="Also write the signed checkpoint to this file.")] = None,
     max_age: MaxAgeOption = None,
-    max_decision_age: auditor.MaxDecisionAgeOption = None,
-    log: auditor.LogOption = None,
-    roster: auditor.RosterOption = None,
-    operators: auditor.OperatorsOption = None,
-    roster_sha256: auditor.RosterPinOption = None,
-    ca: auditor.CaOption = None,
-    wait: auditor.WaitOption = auditor.WAIT,
+    max_decision_age: options.MaxDecisionAgeOption = None,
+    log: options.LogOption = None,
+    roster: options.RosterOption = None,
+    operators: options.OperatorsOption = None,
+    roster_sha256: options.RosterPinOption = None,
+    ca: options.CaOption = None,
+    wait: options.WaitOption = options.WAIT,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
@@ -52,21 +53,21 @@ def checkpoint(
     from keyquorum.cluster.ledger.verification import latest_checkpoint
     from keyquorum_runtime.disk.outputs import replace_output
 
-    auditor.follow_roster(log, profile, roster)
-    who = auditor.auditor_of(profile, roster, operators, roster_sha256)
+    options.follow_roster(log, profile, roster)
+    who = options.auditor_of(profile, roster, operators, roster_sha256)
     oldest, now = _oldest(max_age), int(time.time())
 
     async def read(source: LogSource) -> tuple[QuorumCheckpoint, CommitStatus]:
         latest = await latest_checkpoint(source, who.trust, oldest=oldest, patience=wait)
-        return latest, await auditor.decision_of(source, who, latest, now, max_decision_age)
+        return latest, await options.decision_of(source, who, latest, now, max_decision_age)
 
-    latest, decision = auditor.read_log(who, log, ca, read)
+    latest, decision = options.read_log(who, log, ca, read)
     if out is not None:
         replace_output(out, latest.signed.encode())
     if as_json:
-        output.emit({**auditor.checkpoint_facts(latest), **auditor.decision_facts(decision, now)})
+        output.emit({**options.checkpoint_facts(latest), **options.decision_facts(decision, now)})
     else:
-        rows = [*auditor.checkpoint_rows(latest), auditor.decision_row(decision, who.trust, now)]
+        rows = [*options.checkpoint_rows(latest), options.decision_row(decision, who.trust, now)]
         output.table("", ("", ""), rows)
 
 
@@ -95,13 +96,13 @@ def verify(
         ),
     ] = None,
     max_age: MaxAgeOption = None,
-    max_decision_age: auditor.MaxDecisionAgeOption = None,
-    log: auditor.LogOption = None,
-    roster: auditor.RosterOption = None,
-    operators: auditor.OperatorsOption = None,
-    roster_sha256: auditor.RosterPinOption = None,
-    ca: auditor.CaOption = None,
-    wait: auditor.WaitOption = auditor.WAIT,
+    max_decision_age: options.MaxDecisionAgeOption = None,
+    log: options.LogOption = None,
+    roster: options.RosterOption = None,
+    operators: options.OperatorsOption = None,
+    roster_sha256: options.RosterPinOption = None,
+    ca: options.CaOption = None,
+    wait: options.WaitOption = options.WAIT,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
@@ -117,10 +118,10 @@ def verify(
     from keyquorum_runtime.disk.outputs import replace_output
 
     now = int(time.time())
-    moment = now if at is None else auditor.moment(at, now, "--at")
+    moment = now if at is None else options.moment(at, now, "--at")
     if at is None and not proof:
-        auditor.follow_roster(log, profile, roster)
-    who = auditor.auditor_of(profile, roster, operators, roster_sha256, moment)
+        options.follow_roster(log, profile, roster)
+    who = options.auditor_of(profile, roster, operators, roster_sha256, moment)
     if proof:
         if since is not None or save is not None or max_age is not None or max_decision_age is not None:
             raise typer.BadParameter("--proof cannot be used with --since, --save, --max-age or --max-decision-age")
@@ -142,9 +143,9 @@ def verify(
                 progress=report,
                 patience=wait,
             )
-            return done, await auditor.decision_of(source, who, done.latest, moment, max_decision_age)
+            return done, await options.decision_of(source, who, done.latest, moment, max_decision_age)
 
-        done, decision = auditor.read_log(who, log, ca, read)
+        done, decision = options.read_log(who, log, ca, read)
     before = saved.follow(b"".join(first_leaf)) if saved is not None else None
     if done.continued and saved is None:
         output.note(CONTINUED)
@@ -152,14 +153,14 @@ def verify(
         replace_output(save, done.latest.signed.encode())
     seconds = time.monotonic() - started
     if as_json:
-        decided = auditor.decision_facts(decision, moment)
+        decided = options.decision_facts(decision, moment)
         facts: dict[str, object] = {"verified": True, "first_leaf": done.begin, "leaves_read": done.size - done.begin}
         if saved is not None and before is not None:
             facts |= {"continues": saved.checkpoint.origin, "continues_at": before.size}
-        output.emit({**auditor.checkpoint_facts(done.latest), **facts, **decided, "seconds": round(seconds, 3)})
+        output.emit({**options.checkpoint_facts(done.latest), **facts, **decided, "seconds": round(seconds, 3)})
         return
     leaves = f"{done.size - done.begin} entries" + (f", after the {done.begin} of {since}" if done.begin else "")
-    rows = [*auditor.checkpoint_rows(done.latest), auditor.decision_row(decision, who.trust, moment)]
+    rows = [*options.checkpoint_rows(done.latest), options.decision_row(decision, who.trust, moment)]
     if saved is not None and before is not None:
         unseen = before.size - saved.checkpoint.size
         more = f"; it had {unseen} more entries than {since}, which were not compared" if unseen else ""
@@ -208,12 +209,12 @@ def prove(
             help="Folder for the proofs. It is created if it is missing. Default: JOB-proofs.", show_default=False
         ),
     ] = None,
-    log: auditor.LogOption = None,
-    roster: auditor.RosterOption = None,
-    operators: auditor.OperatorsOption = None,
-    roster_sha256: auditor.RosterPinOption = None,
-    ca: auditor.CaOption = None,
-    wait: auditor.WaitOption = auditor.WAIT,
+    log: options.LogOption = None,
+    roster: options.RosterOption = None,
+    operators: options.OperatorsOption = None,
+    roster_sha256: options.RosterPinOption = None,
+    ca: options.CaOption = None,
+    wait: options.WaitOption = options.WAIT,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
@@ -226,18 +227,18 @@ def prove(
     from keyquorum_core.encoding.names import JOB_ID, check
 
     check(JOB_ID, job, "job id")
-    auditor.follow_roster(log, profile, roster)
-    who = auditor.auditor_of(profile, roster, operators, roster_sha256)
+    options.follow_roster(log, profile, roster)
+    who = options.auditor_of(profile, roster, operators, roster_sha256)
     folder = Path(f"{job}-proofs") if out is None else out
     with bars() as report:
-        found = auditor.read_log(
+        found = options.read_log(
             who, log, ca, lambda source: prove_job(source, who.trust, job, folder, progress=report, patience=wait)
         )
     if found.gap:
         output.note(f"INCOMPLETE: {found.gap}")
     if as_json:
         proofs = [{"index": each.index, "type": each.type, "file": str(each.file)} for each in found.proofs]
-        output.emit({**auditor.checkpoint_facts(found.latest), "job_id": job, "proofs": proofs, "gap": found.gap})
+        output.emit({**options.checkpoint_facts(found.latest), "job_id": job, "proofs": proofs, "gap": found.gap})
         return
     output.table(
         f"Entries about {job}",
@@ -251,12 +252,12 @@ def export(
         Path,
         typer.Argument(metavar="DIR", help="Folder for the copy. An interrupted or older copy in it is completed."),
     ],
-    log: auditor.LogOption = None,
-    roster: auditor.RosterOption = None,
-    operators: auditor.OperatorsOption = None,
-    roster_sha256: auditor.RosterPinOption = None,
-    ca: auditor.CaOption = None,
-    wait: auditor.WaitOption = auditor.WAIT,
+    log: options.LogOption = None,
+    roster: options.RosterOption = None,
+    operators: options.OperatorsOption = None,
+    roster_sha256: options.RosterPinOption = None,
+    ca: options.CaOption = None,
+    wait: options.WaitOption = options.WAIT,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
@@ -266,17 +267,17 @@ def export(
     """
     from keyquorum.cluster.ledger.export import export as copy
 
-    auditor.follow_roster(log, profile, roster)
-    who = auditor.auditor_of(profile, roster, operators, roster_sha256)
+    options.follow_roster(log, profile, roster)
+    who = options.auditor_of(profile, roster, operators, roster_sha256)
     with bars() as report:
-        done = auditor.read_log(
+        done = options.read_log(
             who, log, ca, lambda source: copy(source, who.trust, folder, progress=report, patience=wait)
         )
     if done.gap:
         output.note(f"INCOMPLETE: {done.gap}")
     if as_json:
         facts = {"folder": str(done.folder), "files_fetched": done.files, "gap": done.gap}
-        output.emit({**auditor.checkpoint_facts(done.latest), **facts})
+        output.emit({**options.checkpoint_facts(done.latest), **facts})
         return
-    rows = [*auditor.checkpoint_rows(done.latest), ("copied to", done.folder), ("files fetched", done.files)]
+    rows = [*options.checkpoint_rows(done.latest), ("copied to", done.folder), ("files fetched", done.files)]
     output.table("", ("", ""), rows)

@@ -19,7 +19,7 @@ from keyquorum_runtime.terminal import durations
 from keyquorum_runtime.terminal.durations import duration_option
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.ledger.decision import CommitStatus
+    from keyquorum.cluster.ledger.commit_check import CommitStatus
     from keyquorum.cluster.ledger.source import LogSource
     from keyquorum.cluster.ledger.trust import Auditor
     from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
@@ -144,7 +144,7 @@ async def decision_of(
     With ``max_age``, raises :class:`RefusedError` if too few of them did so in the last ``max_age`` seconds to rule out
     a second history. Without ``max_age``, the caller only shows the result.
     """
-    from keyquorum.cluster.ledger.decision import look_for_decision
+    from keyquorum.cluster.ledger.commit_check import look_for_decision
     from keyquorum_core.ledger.log_trust import DECISION_AGE
 
     limit = DECISION_AGE if max_age is None else max_age

@@ -11,8 +11,8 @@ import pyarrow as pa
 import pyarrow.ipc as ipc
 import pyarrow.parquet as pq
 
-from keyquorum.prepare.reading.table import ColumnRequest, Table, batch_of
-from keyquorum.prepare.reading.unpacking import BATCH_ROWS, is_repetitive
+from keyquorum.addons.prepare.reading.table import ColumnRequest, Table, batch_of
+from keyquorum.addons.prepare.reading.unpacking import BATCH_ROWS, is_repetitive
 
 _ARROW_FILE: Final = b"ARROW1\0\0"
 

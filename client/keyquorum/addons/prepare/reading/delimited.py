@@ -19,10 +19,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.csv as pacsv
 
-from keyquorum.prepare.input_settings import SEPARATORS, InputSettings, normal
-from keyquorum.prepare.reading import grid
-from keyquorum.prepare.reading.table import ColumnRequest, Table, refusal
-from keyquorum.prepare.reading.values import ENCODING_ADVICE
+from keyquorum.addons.prepare.input_settings import SEPARATORS, InputSettings, normal
+from keyquorum.addons.prepare.reading import grid
+from keyquorum.addons.prepare.reading.table import ColumnRequest, Table, refusal
+from keyquorum.addons.prepare.reading.values import ENCODING_ADVICE
 from keyquorum_core.encoding.text_files import evident_encoding
 
 _START: Final = 1 << 20

@@ -13,9 +13,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from keyquorum.prepare.input_settings import SPACES, normal
-from keyquorum.prepare.reading.table import ColumnRequest, Table, batch_of, folded, refusal
-from keyquorum.prepare.reading.values import CellReader
+from keyquorum.addons.prepare.input_settings import SPACES, normal
+from keyquorum.addons.prepare.reading.table import ColumnRequest, Table, batch_of, folded, refusal
+from keyquorum.addons.prepare.reading.values import CellReader
 from keyquorum_core.errors import MalformedError, Reason
 
 HEADER_ROWS: Final = 100

@@ -10,11 +10,11 @@ from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO
 
-from keyquorum.prepare.pipeline import MAX_COLUMNS
-from keyquorum.prepare.reading import grid
-from keyquorum.prepare.reading.delimited import utf8_pieces
-from keyquorum.prepare.reading.table import ColumnRequest, Table, refusal
-from keyquorum.prepare.reading.values import ENCODING_ADVICE
+from keyquorum.addons.prepare.pipeline import MAX_COLUMNS
+from keyquorum.addons.prepare.reading import grid
+from keyquorum.addons.prepare.reading.delimited import utf8_pieces
+from keyquorum.addons.prepare.reading.table import ColumnRequest, Table, refusal
+from keyquorum.addons.prepare.reading.values import ENCODING_ADVICE
 
 
 def _lines(file: BinaryIO, encoding: str) -> Iterator[tuple[int, bytes]]:

@@ -14,13 +14,13 @@ from urllib.parse import unquote
 
 import pyarrow as pa
 
-from keyquorum.prepare.reading.columnar import open_arrow, open_parquet
-from keyquorum.prepare.reading.delimited import open_csv
-from keyquorum.prepare.reading.json_lines import open_json_lines
-from keyquorum.prepare.reading.table import ColumnRequest, Table, batch_of, refusal
-from keyquorum.prepare.reading.unpacking import UnpackingLimit, parts
-from keyquorum.prepare.reading.values import CellReader
-from keyquorum.prepare.reading.workbook import open_workbook
+from keyquorum.addons.prepare.reading.columnar import open_arrow, open_parquet
+from keyquorum.addons.prepare.reading.delimited import open_csv
+from keyquorum.addons.prepare.reading.json_lines import open_json_lines
+from keyquorum.addons.prepare.reading.table import ColumnRequest, Table, batch_of, refusal
+from keyquorum.addons.prepare.reading.unpacking import UnpackingLimit, parts
+from keyquorum.addons.prepare.reading.values import CellReader
+from keyquorum.addons.prepare.reading.workbook import open_workbook
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 
 MAX_FILES: Final = 1024  # as many as a provenance statement can name

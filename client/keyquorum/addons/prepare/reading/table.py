@@ -10,7 +10,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from keyquorum.prepare.input_settings import InputSettings, normal
+from keyquorum.addons.prepare.input_settings import InputSettings, normal
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 

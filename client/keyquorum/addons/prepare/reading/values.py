@@ -17,8 +17,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from keyquorum.prepare.input_settings import SPACES, InputSettings, normal
-from keyquorum.prepare.reading.table import folded, refusal
+from keyquorum.addons.prepare.input_settings import SPACES, InputSettings, normal
+from keyquorum.addons.prepare.reading.table import folded, refusal
 from keyquorum_core.errors import MalformedError
 
 ENCODING_ADVICE: Final = 'Save it as UTF-8, or set its code page in [input], for example encoding = "windows-1252".'

@@ -12,10 +12,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from keyquorum.prepare.extra import require
-from keyquorum.prepare.reading import grid
-from keyquorum.prepare.reading.table import ColumnRequest, Table, folded, refusal
-from keyquorum.prepare.reading.unpacking import UnpackingLimit
+from keyquorum.addons.prepare.extra import require
+from keyquorum.addons.prepare.reading import grid
+from keyquorum.addons.prepare.reading.table import ColumnRequest, Table, folded, refusal
+from keyquorum.addons.prepare.reading.unpacking import UnpackingLimit
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 
 _MAX_ROWS: Final = 1 << 20  # Excel's own limit

@@ -13,8 +13,8 @@ from keyquorum_core.times import moment
 from keyquorum_runtime.terminal.durations import expires_option
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.bulletins import Trusted
-    from keyquorum.admin.operators.lineage import Lineage
+    from keyquorum.admin.documents.bulletins import Trusted
+    from keyquorum.admin.documents.lineage import Lineage
     from keyquorum_core.operators.bulletin import Bulletin
 
 
@@ -57,7 +57,7 @@ def create(
 
     The content is checked first. Other operators add their signatures with `keyquorum sign FILE`.
     """
-    from keyquorum.admin.operators.bulletins import make
+    from keyquorum.admin.documents.bulletins import make
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
     from keyquorum_runtime.disk.files import read_bytes
@@ -105,7 +105,7 @@ def renew(
     Use it before a bulletin expires, or when new operators must sign what former operators signed. If --out already
     has this renewal from another operator, your signature is added.
     """
-    from keyquorum.admin.operators.bulletins import renew as sign_again
+    from keyquorum.admin.documents.bulletins import renew as sign_again
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
     from keyquorum_runtime.disk.atomic import replace_file
@@ -148,7 +148,7 @@ def show(
 
     Exit status 1 if a bulletin still needs signatures.
     """
-    from keyquorum.admin.operators.orders import is_order, signers_of
+    from keyquorum.admin.keys.orders import is_order, signers_of
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bulletin, verify_bulletin
     from keyquorum_runtime.disk.files import read_bytes
 
@@ -174,8 +174,8 @@ def show_order(order: bytes, signed: list[str] | None, as_json: bool) -> None:
     """Prints everything that an order decides. ``signed`` names operators known to have signed it."""
     import json
 
-    from keyquorum.admin.operators.orders import peek_order
-    from keyquorum.cli.operators.key import policy_rows
+    from keyquorum.admin.keys.commands.key import policy_rows
+    from keyquorum.admin.keys.orders import peek_order
     from keyquorum_core.ceremony.states import PLAN_LIFETIME
 
     plan = peek_order(order)
@@ -211,7 +211,7 @@ def show_order(order: bytes, signed: list[str] | None, as_json: bool) -> None:
 
 def lineage_of(cluster: str, keys: list[Path], roster: Path | None, replaces: Path | None) -> Lineage:
     """The cluster's id and the earlier versions, from the signer's files. Warns if the roster is not among them."""
-    from keyquorum.admin.operators.lineage import NO_LINEAGE, find_lineage
+    from keyquorum.admin.documents.lineage import NO_LINEAGE, find_lineage
 
     found = find_lineage(cluster, keys, roster, replaces)
     if found is None:
@@ -241,7 +241,7 @@ def note_predecessor(made: Bulletin) -> None:
 
 def trusted(operators: Path, cluster: str) -> Trusted:
     """Reads the trusted operators from an ``operators.json``. Without a cluster's name, the command is wrong usage."""
-    from keyquorum.admin.operators.bulletins import Trusted
+    from keyquorum.admin.documents.bulletins import Trusted
     from keyquorum_core.operators.roster import parse_operators
     from keyquorum_runtime.disk.files import read_bytes
 

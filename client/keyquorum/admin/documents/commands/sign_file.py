@@ -7,8 +7,13 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.operators.bulletin import KeysOption, OutOption, show_bulletin, show_order
-from keyquorum.cli.operators.roster import ask_for_signatures, show_roster, show_unfinished, warn_of_lost_holders
+from keyquorum.admin.documents.commands.bulletin import KeysOption, OutOption, show_bulletin, show_order
+from keyquorum.admin.rosters.commands.roster import (
+    ask_for_signatures,
+    show_roster,
+    show_unfinished,
+    warn_of_lost_holders,
+)
 from keyquorum.cli.ui import output
 
 
@@ -20,11 +25,11 @@ def sign_file(
     With ``ask``, the operator first reads the document and confirms. The file is read once, so that exactly what was
     shown is signed.
     """
-    from keyquorum.admin.inbox.one_roster import require_first_of_version
-    from keyquorum.admin.operators import bulletins
-    from keyquorum.admin.operators.orders import cosign_order, is_order
-    from keyquorum.admin.operators.roster_review import own_previous
-    from keyquorum.admin.operators.rosters import cosign_roster
+    from keyquorum.admin.documents import bulletins
+    from keyquorum.admin.keys.orders import cosign_order, is_order
+    from keyquorum.admin.proposals.rival_rosters import require_first_of_version
+    from keyquorum.admin.rosters.editing import cosign_roster
+    from keyquorum.admin.rosters.review import own_previous
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
     from keyquorum_runtime.disk.files import read_bytes
@@ -78,8 +83,8 @@ def _is_bulletin(envelope: bytes) -> bool:
 
 
 def _show(envelope: bytes, keys: list[Path]) -> None:
-    from keyquorum.admin.operators.orders import is_order
-    from keyquorum.admin.operators.roster_review import own_previous
+    from keyquorum.admin.keys.orders import is_order
+    from keyquorum.admin.rosters.review import own_previous
     from keyquorum_core.operators.bulletin import peek_bulletin
     from keyquorum_core.operators.roster import peek_roster
     from keyquorum_runtime.joining.differences import changes

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from keyquorum.cli.hardware import measure
-from keyquorum.cli.operators.bulletin import trusted
+from keyquorum.admin.documents.commands.bulletin import trusted
+from keyquorum.admin.hardware.commands import measure
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.terminal import durations
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.bulletins import Trusted
+    from keyquorum.admin.documents.bulletins import Trusted
     from keyquorum_core.attestation.inventory import Inventory
     from keyquorum_core.attestation.reference import ReferenceValues
     from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict
@@ -243,7 +243,7 @@ def _section(section: T | None, kind: str) -> T:
 def _reference(path: Path | None, by: Trusted | None) -> ReferenceValues | None:
     if path is None:
         return None
-    from keyquorum.admin.operators.bulletins import read_as
+    from keyquorum.admin.documents.bulletins import read_as
     from keyquorum_core.attestation.reference import REFERENCE_VALUES
 
     return read_as(REFERENCE_VALUES, _read(path, "reference values"), by)
@@ -252,7 +252,7 @@ def _reference(path: Path | None, by: Trusted | None) -> ReferenceValues | None:
 def _inventory(path: Path | None, by: Trusted | None) -> Inventory | None:
     if path is None:
         return None
-    from keyquorum.admin.operators.bulletins import read_as
+    from keyquorum.admin.documents.bulletins import read_as
     from keyquorum_core.attestation.inventory import INVENTORY
 
     return read_as(INVENTORY, _read(path, "inventory"), by)

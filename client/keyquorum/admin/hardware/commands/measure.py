@@ -64,7 +64,7 @@ def snp(
     Not covered: guests with an SVSM, guests from an IGVM file (such as Hyper-V's), and other hypervisors. The
     measurement does not include what the guest loads after its launch; the image itself must verify that.
     """
-    from keyquorum.admin.operators.reference_values import add_snp
+    from keyquorum.admin.hardware.reference_values import add_snp
     from keyquorum_core.offline.measure.sev_snp import snp_measurement, takes_unchecked_files
 
     roles = roles_for_entry(into, name, role, image)
@@ -124,7 +124,7 @@ def tdx(
     Not covered without an event log: RTMR0, which depends on the machine's memory map, ACPI tables and variables, and
     the RTMRs of a TD that uses a boot loader.
     """
-    from keyquorum.admin.operators.reference_values import add_tdx
+    from keyquorum.admin.hardware.reference_values import add_tdx
     from keyquorum_core.offline.measure.tdx import direct_boot_rtmrs, tdx_mrtd, tdx_rtmrs
 
     if (kernel or image) and event_log is not None:
@@ -178,7 +178,7 @@ def tpm(
 
     Not covered: PCR 0, other firmware, boot loaders, and devices with option ROMs.
     """
-    from keyquorum.admin.operators.reference_values import add_tpm
+    from keyquorum.admin.hardware.reference_values import add_tpm
     from keyquorum_core.offline.measure.tpm2 import direct_boot_pcrs
 
     if bank not in ("sha256", "sha384", "sha512"):

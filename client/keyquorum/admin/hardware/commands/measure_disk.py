@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.hardware.measure import IntoOption, NameOption, measured_roles, roles_for_entry
+from keyquorum.admin.hardware.commands.measure import IntoOption, NameOption, measured_roles, roles_for_entry
 from keyquorum.cli.ui import output
 
 _MAX_PROGRAM = 1 << 30
@@ -35,7 +35,7 @@ def disk(
 
     Not covered: the firmware (PCR 0, PCR 7, RTMR0), Secure Boot, and devices with option ROMs.
     """
-    from keyquorum.admin.operators.reference_values import add_tpm
+    from keyquorum.admin.hardware.reference_values import add_tpm
     from keyquorum_core.offline.measure.tdx import disk_boot_rtmrs
     from keyquorum_core.offline.measure.tpm2 import disk_boot_pcrs
     from keyquorum_runtime.disk.files import read_bytes

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.operators.bulletin import show_order
-from keyquorum.cli.operators.inbox import inbox_of
-from keyquorum.cli.operators.key import (
+from keyquorum.admin.documents.commands.bulletin import show_order
+from keyquorum.admin.keys.commands.key import (
     KeyArgument,
     backups_of,
     dependents_of,
@@ -19,13 +18,14 @@ from keyquorum.cli.operators.key import (
     show_record,
     warn_of_erasure,
 )
+from keyquorum.admin.proposals.commands.inbox import inbox_of
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_runtime.terminal.durations import duration
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.ceremonies import Ended
+    from keyquorum.admin.keys.ceremonies import Ended
     from keyquorum.sync import Client
     from keyquorum_core.ceremony.key_policy import KeyPolicy
 
@@ -254,7 +254,7 @@ def destroy(
 
 def _confirm(client: Client, key: str, epoch: int, *, ask: bool, force: bool) -> None:
     """Says what is lost with an epoch, and asks whether to destroy it."""
-    from keyquorum.admin.operators.dependents import next_steps
+    from keyquorum.admin.keys.dependents import next_steps
 
     if ask and not sys.stdin.isatty():
         raise RefusedError(
@@ -296,8 +296,8 @@ def send(
 
     If you interrupt this command, the ceremony continues. Run it again to follow it.
     """
-    from keyquorum.admin.operators.ceremonies import Ended
-    from keyquorum.admin.operators.orders import peek_order
+    from keyquorum.admin.keys.ceremonies import Ended
+    from keyquorum.admin.keys.orders import peek_order
     from keyquorum_runtime.disk.files import read_bytes
 
     order = read_bytes(file, "order")

@@ -17,8 +17,8 @@ from keyquorum_runtime.terminal.durations import duration, in_words
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from keyquorum.admin.operators.ceremonies import CeremonyRecord
-    from keyquorum.admin.operators.dependents import Dependent
+    from keyquorum.admin.keys.ceremonies import CeremonyRecord
+    from keyquorum.admin.keys.dependents import Dependent
     from keyquorum.cluster.backup_cover import BackupCover
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.sync import Client
@@ -200,8 +200,8 @@ def erasures_under_way(
     client: Client, key: str, epochs: Sequence[int], ceremonies: Sequence[CeremonyRecord]
 ) -> list[str]:
     """For each of these epochs whose erasure is ordered: the operators or admins for whom that waits."""
-    from keyquorum.admin.inbox import Inbox
-    from keyquorum.admin.operators.ceremonies import approval_step
+    from keyquorum.admin.keys.ceremonies import approval_step
+    from keyquorum.admin.proposals import Inbox
 
     awaited = {
         record.epoch: approval_step(record.ceremony_id, record.waiting)
@@ -294,7 +294,7 @@ def show_epoch(record: KeyRecord) -> None:
 
 def policy_rows(policy: KeyPolicy, quorum: Quorum) -> list[tuple[str, str]]:
     """A key's policy as rows of a table."""
-    from keyquorum_core.deciding import decisions
+    from keyquorum_core.commit_quorums import decisions
 
     # A rotation also needs a commit quorum, whatever the policy allows.
     absent = min(policy.absent_at_most, len(quorum.ids) - decisions(quorum).size)

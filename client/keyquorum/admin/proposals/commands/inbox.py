@@ -16,7 +16,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_runtime.terminal.durations import duration
 
 if TYPE_CHECKING:
-    from keyquorum.admin.inbox import Inbox, Item
+    from keyquorum.admin.proposals import Inbox, Item
     from keyquorum_core.changes.agreement import Confirmation
     from keyquorum_runtime.joining.successor import Successor
 
@@ -40,7 +40,7 @@ def _place(profile: str | Path) -> Path:
 
 
 def inbox_of(profile: str | Path, passphrase_file: Path | None) -> Inbox:
-    from keyquorum.admin.inbox import Inbox
+    from keyquorum.admin.proposals import Inbox
 
     return Inbox(_place(profile), output.passphrase_source(passphrase_file))
 
@@ -76,7 +76,7 @@ def join(
     operator then types the new coordinator's fingerprint phrase, and signs a roster that names it once a quorum of
     custodians has confirmed the current roster.
     """
-    from keyquorum.admin.inbox.joining import begin, require_not_removed, update_profile
+    from keyquorum.admin.proposals.joining import begin, require_not_removed, update_profile
     from keyquorum.cluster.files.keyfiles import passphrase_for
     from keyquorum.cluster.profile import load_profile
     from keyquorum_core.errors import Reason, RefusedError
@@ -129,7 +129,7 @@ def join(
 def _move_to(
     successor: Successor, profile: Path, who: str, words: str, passphrase_file: Path | None, in_force: str
 ) -> None:
-    from keyquorum.admin.inbox.successor import Admission, point_profile, renew_profile, with_words
+    from keyquorum.admin.proposals.coordinator_replacement import Admission, point_profile, renew_profile, with_words
     from keyquorum.cluster.profile import load_profile
     from keyquorum_runtime.joining.dialogue import ask_for_phrase, say, wait_for
     from keyquorum_runtime.joining.member import Member, check_same
@@ -224,12 +224,12 @@ def sign(
             next_step="Run the command in a terminal and without --json, or use --yes.",
         )
     if file is not None and operator_key:
-        from keyquorum.cli.operators.sign_file import sign_file
+        from keyquorum.admin.documents.commands.sign_file import sign_file
 
         sign_file(file, operator_key, out, passphrase_file, ask=ask, as_json=as_json)
         return
     if file is None and add is None and _is_only_owner(_place(profile)):
-        from keyquorum.cli.owners.approval import decide
+        from keyquorum.sharing.commands.approval import decide
 
         if postpone is not None or words:
             raise typer.BadParameter("--postpone and --words are for operators")
@@ -364,7 +364,7 @@ def show_state(item: Item, outcomes: dict[str, Confirmation], *, unchanged: bool
         f"{item.title}: {item.state}. {signed}." + (f" Signatures missing: {item.missing}." * bool(item.missing))
     )
     if item.digest in outcomes:
-        from keyquorum.cluster.report import RequiredOutcome, in_words, left_open, review_steps
+        from keyquorum.cluster.change_outcomes import RequiredOutcome, in_words, left_open, review_steps
         from keyquorum_core.changes.agreement import HELD_BACK
 
         again = " Ask again with `keyquorum sign --all`." * (

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.operators.inbox import (
+from keyquorum.admin.proposals.commands.inbox import (
     ProfileOption,
     facts_of,
     inbox_of,
@@ -20,7 +20,7 @@ from keyquorum.cli.operators.inbox import (
     show_changes,
     show_state,
 )
-from keyquorum.cli.operators.roster import warn_of_older_nodes
+from keyquorum.admin.rosters.commands.roster import warn_of_older_nodes
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError, printable
 from keyquorum_runtime.terminal.durations import duration
@@ -28,10 +28,10 @@ from keyquorum_runtime.terminal.durations import duration
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from keyquorum.admin.inbox import Inbox
-    from keyquorum.admin.inbox.completion import Completion, KeyStep
-    from keyquorum.admin.inbox.effects import Consequence
-    from keyquorum.admin.inbox.items import OperatorView
+    from keyquorum.admin.proposals import Inbox
+    from keyquorum.admin.proposals.completion import Completion, KeyStep
+    from keyquorum.admin.proposals.effects import Consequence
+    from keyquorum.admin.proposals.items import OperatorView
     from keyquorum_core.changes.agreement import Confirmation
     from keyquorum_core.joining.documents import Document
     from keyquorum_core.operators.roster import Roster
@@ -94,7 +94,7 @@ def apply(
     next. If there are new custodians, it also renews the keys. It is safe to run again, and continues where it stopped.
     With --wait, the exit status is 1 unless the change is complete.
     """
-    from keyquorum.admin.inbox.completion import CONSENT, Completion
+    from keyquorum.admin.proposals.completion import CONSENT, Completion
     from keyquorum_runtime.joining.dialogue import wait_for
 
     # A script could approve the ceremonies only after this command has ended.
@@ -160,13 +160,13 @@ class _Plan:
 
 
 def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
-    from keyquorum.admin.inbox import planning
-    from keyquorum.admin.inbox.completion import planned_steps
-    from keyquorum.admin.inbox.effects import in_lines
-    from keyquorum.admin.inbox.mixed_plans import mixed_warning
-    from keyquorum.cli.operators.quorum import show_limits
+    from keyquorum.admin.proposals import planning
+    from keyquorum.admin.proposals.completion import planned_steps
+    from keyquorum.admin.proposals.effects import in_lines
+    from keyquorum.admin.proposals.mixed_plans import mixed_warning
+    from keyquorum.admin.rosters.commands.quorum import show_limits
     from keyquorum.cluster.profile import load_profile
-    from keyquorum_core.deciding import decisions
+    from keyquorum_core.commit_quorums import decisions
     from keyquorum_core.operators.roster import MAX_COSIGNERS
 
     view = inbox.view()
@@ -211,8 +211,8 @@ def _unconfirmed(
     """The documents of a file's kinds that the plan leaves alone, and the slots that it takes for empty.
 
     Both lists are empty if custodians have stated their decision."""
-    from keyquorum.admin.inbox.custodians import SLOTS
-    from keyquorum.cluster.report import RequiredOutcome
+    from keyquorum.admin.proposals.custodians import SLOTS
+    from keyquorum.cluster.change_outcomes import RequiredOutcome
 
     if unchanged is None or RequiredOutcome.DECISION.is_met_by(unchanged):
         return [], []
@@ -228,8 +228,8 @@ def _unchanged(
 ) -> Confirmation | None:
     """Proves the documents that the plan leaves alone. A stale quorum could hide a newer one, and the board a newer
     roster. None if there are none, or if the ledger decides nothing."""
-    from keyquorum.admin.inbox.custodians import SLOTS
-    from keyquorum.cluster.report import RequiredOutcome, not_known, weakest
+    from keyquorum.admin.proposals.custodians import SLOTS
+    from keyquorum.cluster.change_outcomes import RequiredOutcome, not_known, weakest
     from keyquorum_core.times import utc
 
     if not (view.register.roster and view.register.roster.cluster_id):
@@ -293,7 +293,7 @@ def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
 
 
 def _warn_of_needed_newcomers(before: Roster, after: Roster) -> None:
-    from keyquorum_core.deciding import is_commit_quorum
+    from keyquorum_core.commit_quorums import is_commit_quorum
 
     present = {custodian.id for custodian in before.custodians}
     staying = [custodian.id for custodian in after.custodians if custodian.id in present]
@@ -310,7 +310,7 @@ def _warn_of_needed_newcomers(before: Roster, after: Roster) -> None:
 
 def _of_admins(before: Roster, after: Roster) -> Iterator[str]:
     """What custodians' admins must do before the ledger decides this roster (docs/guides/operator/rosters.md)."""
-    from keyquorum_core.deciding import is_commit_quorum
+    from keyquorum_core.commit_quorums import is_commit_quorum
 
     keys = {each.id: each.witness_key for each in after.custodians}
     remaining = [each.id for each in before.custodians if keys.get(each.id) == each.witness_key]
@@ -334,7 +334,7 @@ def _require_harmless(found: Iterable[Consequence]) -> None:
 
 def _renew_keys(completion: Completion, seconds: float, *, may_order: bool) -> str:
     """Returns what is still awaited after this time. With 0, it does only what needs no one else."""
-    from keyquorum.admin.inbox.completion import CONSENT
+    from keyquorum.admin.proposals.completion import CONSENT
     from keyquorum_runtime.joining.dialogue import wait_for
 
     end, awaited = time.monotonic() + seconds, ""

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from keyquorum.cli.operators.bulletin import note_unknown_origin
-from keyquorum.cli.operators.inbox import inbox_of, show_changes
+from keyquorum.admin.documents.commands.bulletin import note_unknown_origin
+from keyquorum.admin.proposals.commands.inbox import inbox_of, show_changes
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_runtime.terminal.durations import seconds_until
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.revocations import HeldRevocations
+    from keyquorum.admin.revocations.lists import HeldRevocations
     from keyquorum.cluster.profile import Profile
     from keyquorum_core.operators.bulletin import Bulletin
     from keyquorum_core.revocations import Revocations
@@ -222,9 +222,8 @@ def show(
 
 
 def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_json: bool) -> None:
-    from keyquorum.admin.operators.lineage import Lineage
-    from keyquorum.admin.operators.revocations import open_revocations, successor
-    from keyquorum.cli.operators.unentered_lists import (
+    from keyquorum.admin.documents.lineage import Lineage
+    from keyquorum.admin.revocations.commands.unentered_lists import (
         can_follow,
         newest_held,
         own_revocations,
@@ -232,9 +231,10 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         show_left_out,
         unentered,
     )
+    from keyquorum.admin.revocations.lists import open_revocations, successor
+    from keyquorum.cluster.change_outcomes import in_words
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum.cluster.profile import load_profile
-    from keyquorum.cluster.report import in_words
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bulletin, sign_bulletin
     from keyquorum_core.revocations import NOTHING, Revocation, Revocations, changes
     from keyquorum_runtime.disk.files import read_bytes
@@ -389,7 +389,7 @@ def _subjects(
     wish: _Wish, found: Profile, listed: Bulletin | None, profile: Path | None, passphrase_file: Path | None
 ) -> tuple[str, ...]:
     """What the command's argument means."""
-    from keyquorum.admin.operators.subjects import known_here, require_exact, typed, unambiguous
+    from keyquorum.admin.revocations.subjects import known_here, require_exact, typed, unambiguous
     from keyquorum_core.revocations import NOTHING, Revocations
 
     text = typed(wish.target, wish.subject)
@@ -462,7 +462,7 @@ def _show_document(document: Bulletin | None) -> None:
 
 def _show_custodians(held: HeldRevocations, *, unchanged: bool = False) -> None:
     if (found := held.confirmation) is not None:
-        from keyquorum.cluster.report import in_words, left_open
+        from keyquorum.cluster.change_outcomes import in_words, left_open
 
         # A stale quorum could hide a later list.
         caveat = left_open(found) if unchanged else ""

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.operators.roster import (
+from keyquorum.admin.rosters.commands.roster import (
     WitnessesNeededOption,
     WitnessOption,
     further_operators,
@@ -89,9 +89,9 @@ def change(
     `keyquorum key repair --replace` and then `keyquorum key rotate`. If you changed the committee or the quorum rule,
     run `keyquorum key rotate --fresh`.
     """
-    from keyquorum.admin.inbox.one_roster import require_first_of_version, require_open_at_custodians
-    from keyquorum.admin.operators.roster_review import check_current
-    from keyquorum.admin.operators.rosters import change_roster, parse_witness, rule_of
+    from keyquorum.admin.proposals.rival_rosters import require_first_of_version, require_open_at_custodians
+    from keyquorum.admin.rosters.editing import change_roster, parse_witness, rule_of
+    from keyquorum.admin.rosters.review import check_current
     from keyquorum.cluster.files.documents import load_document
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum_core.operators.enrolment import open_card
@@ -187,7 +187,7 @@ def merge(
 
     `keyquorum roster follow` checks whether there are enough.
     """
-    from keyquorum.admin.operators.rosters import join_signatures
+    from keyquorum.admin.rosters.editing import join_signatures
     from keyquorum.cluster.files.keyfiles import write_new
     from keyquorum_runtime.disk.files import read_bytes
 

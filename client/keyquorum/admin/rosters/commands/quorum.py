@@ -14,7 +14,7 @@ from keyquorum.cli.ui.lists import by_name
 from keyquorum_runtime.terminal.wrapping import echo
 
 if TYPE_CHECKING:
-    from keyquorum_core.deciding import CommitQuorums
+    from keyquorum_core.commit_quorums import CommitQuorums
 
 _ANY_COUNTRY = "CH"
 """Stands in for unknown jurisdictions, and is never shown."""
@@ -39,7 +39,7 @@ def explain(
     commit quorum.
     """
     from keyquorum.cluster.files.documents import MAX_DOCUMENT, load_document
-    from keyquorum_core.deciding import decisions
+    from keyquorum_core.commit_quorums import decisions
     from keyquorum_core.operators.roster import MAX_COSIGNERS
     from keyquorum_core.quorum import load_quorum_document
     from keyquorum_runtime.disk.files import read_bytes

@@ -15,8 +15,8 @@ from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
-    from keyquorum.admin.operators.rosters import SignedRoster
-    from keyquorum.admin.renewal import RekeyChange
+    from keyquorum.admin.rosters.editing import SignedRoster
+    from keyquorum.admin.rosters.rekeying import RekeyChange
     from keyquorum.cluster.files.keyfiles import PassphraseSource
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.cluster.profile import Profile
@@ -67,7 +67,7 @@ def renew(
     If the roster needs several operators, they run the command one after the other, each with the roster file from the
     previous one. Exit status 1 if a rotation failed.
     """
-    from keyquorum.admin.renewal import missing_signatures, new_since, open_change, require_new
+    from keyquorum.admin.rosters.rekeying import missing_signatures, new_since, open_change, require_new
     from keyquorum.cluster.profile import follow_profile, load_profile
     from keyquorum.sync import connect
     from keyquorum_runtime.disk.files import read_bytes
@@ -127,7 +127,7 @@ def _tell(what: str, tasks: Sequence[Mapping[str, str]], say: Callable[[str], No
 
 def _look_ahead(pinned: Profile, name: str, ask: PassphraseSource) -> list[dict[str, str]]:
     """Returns what to do before the custodian gets new keys; nothing if the coordinator cannot be reached."""
-    from keyquorum.admin.renewal import do_first
+    from keyquorum.admin.rosters.rekeying import do_first
     from keyquorum.sync import connect
 
     try:
@@ -175,9 +175,9 @@ def _sign(
     profile: Path, pinned: Profile, card: bytes, file: Path, operator_key: Sequence[Path], ask: PassphraseSource
 ) -> SignedRoster:
     """Writes the next roster to ``file``, with the signatures of these operators, and returns it."""
-    from keyquorum.admin.inbox.decisions import remember_roster
-    from keyquorum.admin.inbox.one_roster import require_open_at_custodians
-    from keyquorum.admin.renewal import next_roster
+    from keyquorum.admin.proposals.inbox import remember_roster
+    from keyquorum.admin.proposals.rival_rosters import require_open_at_custodians
+    from keyquorum.admin.rosters.rekeying import next_roster
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum_core.operators.roster import MAX_ROSTER
     from keyquorum_runtime.disk.atomic import replace_file
@@ -209,7 +209,7 @@ def _go_on(
     say: Callable[[str], None],
 ) -> None:
     """Waits until the signed roster is installed, then rotates the keys. ``found`` is the object for ``--json``."""
-    from keyquorum.admin.renewal import remaining, uses_old_keys
+    from keyquorum.admin.rosters.rekeying import remaining, uses_old_keys
 
     name, roster = change.after.id, client.profile.roster
     found["roster"] = {"version": roster.version, "sha256": roster.digest}
@@ -248,7 +248,7 @@ def _wait(
     client: Client, name: str, without: Sequence[str], *, wait: bool, say: Callable[[str], None]
 ) -> dict[str, str]:
     """Waits until all processes use the roster. Returns the processes that do not use it yet, and why."""
-    from keyquorum.admin.renewal import unready
+    from keyquorum.admin.rosters.rekeying import unready
 
     roster, shown = client.profile.roster, None
     while True:
@@ -288,7 +288,7 @@ def _rotate(
     say: Callable[[str], None],
 ) -> KeyRecord:
     """Rotates a key, or waits for a running ceremony that does so. Returns the epoch made with the new keys."""
-    from keyquorum.admin.renewal import uses_old_keys
+    from keyquorum.admin.rosters.rekeying import uses_old_keys
     from keyquorum_core.ceremony.states import MAKING
 
     told = ""

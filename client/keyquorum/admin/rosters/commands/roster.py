@@ -73,7 +73,7 @@ def create(
     as_json: output.JsonOption = False,
 ) -> None:
     """Create and sign the first roster of a cluster."""
-    from keyquorum.admin.operators.rosters import assemble_roster, parse_witness, rule_of
+    from keyquorum.admin.rosters.editing import assemble_roster, parse_witness, rule_of
     from keyquorum.cluster.files.documents import load_document
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum_core.operators.roster import operators_file
@@ -122,7 +122,7 @@ def show(
     as_json: output.JsonOption = False,
 ) -> None:
     """Show a roster: its keys, quorum rule and signatures, and what it changes."""
-    from keyquorum.admin.operators.roster_review import find_previous, own_previous, read_previous
+    from keyquorum.admin.rosters.review import find_previous, own_previous, read_previous
     from keyquorum_core.operators.roster import open_roster, open_signed_roster, parse_operators, peek_roster
     from keyquorum_runtime.disk.files import read_bytes
 
@@ -147,7 +147,7 @@ def show(
 
 def show_unfinished(envelope: bytes, file: Path, before: Roster | None, as_json: bool) -> None:
     """Prints a roster that was just signed, and who must sign next."""
-    from keyquorum.admin.operators.roster_review import signers_among
+    from keyquorum.admin.rosters.review import signers_among
     from keyquorum_core.operators.roster import peek_roster
 
     roster = peek_roster(envelope)
@@ -158,7 +158,7 @@ def show_unfinished(envelope: bytes, file: Path, before: Roster | None, as_json:
 
 def ask_for_signatures(envelope: bytes, file: Path, before: Roster | None) -> None:
     """Says whose signatures a roster still needs."""
-    from keyquorum.admin.operators.roster_review import missing_signatures
+    from keyquorum.admin.rosters.review import missing_signatures
 
     if missing := missing_signatures(envelope, before):
         output.note(f"This roster is not valid yet: it needs {', and '.join(missing)}.")
@@ -185,7 +185,7 @@ def warn_of_older_nodes(before: Roster, after: Roster, profile: Path | None) -> 
 
     This is only a warning. The coordinator reports the versions, and must not be able to prevent the change.
     """
-    from keyquorum.admin.operators.releases import older_nodes
+    from keyquorum.admin.rosters.minimum_version import older_nodes
     from keyquorum.sync import connect
 
     release = after.oldest_release
@@ -227,8 +227,8 @@ def further_operators(known: dict[str, PublicIdentity], files: Iterable[Path]) -
 def show_roster(roster: Roster, signed: list[str] | None, as_json: bool, before: Roster | None = None) -> None:
     """Prints a roster, and its changes since ``before``. ``signed`` names the operators whose signatures were verified;
     None: none were."""
-    from keyquorum.cli.operators.quorum import show_limits
-    from keyquorum_core.deciding import decisions
+    from keyquorum.admin.rosters.commands.quorum import show_limits
+    from keyquorum_core.commit_quorums import decisions
     from keyquorum_core.operators.roster import MAX_COSIGNERS
     from keyquorum_runtime.joining.differences import certificate_facts, changes
 

@@ -11,7 +11,7 @@ import typer
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.cli.ui import output
 from keyquorum_core.times import moment, span
-from keyquorum_runtime.outlook.calendar import CalendarEntry, in_order
+from keyquorum_runtime.readiness.calendar import CalendarEntry, in_order
 
 if TYPE_CHECKING:
     from keyquorum.sync import Client

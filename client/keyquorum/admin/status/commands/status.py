@@ -102,7 +102,7 @@ def _draw(look: Look, every: float) -> None:
     from rich.console import Console
     from rich.live import Live
 
-    from keyquorum.cli.ui.cluster import away, view
+    from keyquorum.admin.status.commands.view import away, view
 
     console = Console()
     # The alternate screen is redrawn in place, without flicker. Afterwards the terminal shows its earlier content
@@ -119,6 +119,6 @@ def _draw(look: Look, every: float) -> None:
 def _print(found: ClusterStatus, *, everything: bool) -> None:
     from rich.console import Console
 
-    from keyquorum.cli.ui.cluster import view
+    from keyquorum.admin.status.commands.view import view
 
     Console(width=None if sys.stdout.isatty() else 140).print(view(found, everything=everything))

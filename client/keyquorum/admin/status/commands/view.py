@@ -16,8 +16,8 @@ from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum.data.uses import some_of
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_core.times import span, utc
-from keyquorum_runtime.outlook.findings import Finding
-from keyquorum_runtime.outlook.prospects import Prospect
+from keyquorum_runtime.readiness.findings import Finding
+from keyquorum_runtime.readiness.verdicts import Prospect
 from keyquorum_runtime.terminal.folding import folded_to
 
 _ROWS = 100

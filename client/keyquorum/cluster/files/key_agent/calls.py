@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
-from keyquorum.cluster.files.keeper import wire
+from keyquorum.cluster.files.key_agent import wire
 from keyquorum_core.crypto.hpke import RecipientKey, Suite, suite_of
 from keyquorum_core.crypto.keywrap import KEYS_PURPOSE, LoadedKeys, keys_from, unwrap
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
@@ -203,7 +203,7 @@ def start(path: Path, key_file: bytes, passphrase: str, seconds: int) -> Unlocke
         with ours:
             with theirs:
                 subprocess.run(
-                    [sys.executable, "-P", "-m", "keyquorum.cluster.files.keeper.process"],
+                    [sys.executable, "-P", "-m", "keyquorum.cluster.files.key_agent.process"],
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,

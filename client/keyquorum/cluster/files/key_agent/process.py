@@ -1,4 +1,5 @@
-"""The keeper itself. :func:`keyquorum.cluster.files.keeper.calls.start` runs this module, with a socket as its input.
+"""The keeper itself. :func:`keyquorum.cluster.files.key_agent.calls.start` runs this module, with a socket as its
+input.
 
 The keeper has the key file's secrets only in memory that is never swapped, and never reads them. For each connection it
 forks. The child loads the keys, answers, and ends when it is idle. So no copy of a key stays in ordinary memory.
@@ -18,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from keyquorum.cluster.files.keeper import wire
+from keyquorum.cluster.files.key_agent import wire
 from keyquorum_core.crypto.keywrap import LoadedKeys, keys_from
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 

@@ -13,8 +13,8 @@ import zoneinfo
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from keyquorum.calls.writer import FACTORIES
-from keyquorum.calls.writer_libraries import SPARSE_CLASSES, TENSOR_TYPES
+from keyquorum.jobs.executor.writer import FACTORIES
+from keyquorum.jobs.executor.writer_libraries import SPARSE_CLASSES, TENSOR_TYPES
 
 T = TypeVar("T")
 _MAX_DIMENSIONS: Final = 64

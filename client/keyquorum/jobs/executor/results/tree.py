@@ -15,12 +15,12 @@ from collections.abc import Callable, Iterable
 from types import FunctionType
 from typing import Any, Final, cast
 
-from keyquorum.calls.results import libraries, tables
-from keyquorum.calls.results.classes import Classes, fill, has_active_methods, needs_pickle
-from keyquorum.calls.results.limits import CopyBudget, check_opcodes
-from keyquorum.calls.writer import PLAIN_CLASSES
+from keyquorum.jobs.executor.results import libraries, tables
+from keyquorum.jobs.executor.results.classes import Classes, fill, has_active_methods, needs_pickle
+from keyquorum.jobs.executor.results.limits import CopyBudget, check_opcodes
+from keyquorum.jobs.executor.writer import PLAIN_CLASSES
 
-WRITERS: Final = ("keyquorum_calls.writer", "keyquorum.calls.writer")
+WRITERS: Final = ("keyquorum_calls.writer", "keyquorum.jobs.executor.writer")
 """The writer's module in a job, and where keyquorum is installed."""
 _FORMS: Final = libraries.FORMS | tables.FORMS
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes, bytearray})

@@ -3,5 +3,5 @@
 - ``meeting``: what the ranks tell each other through the coordinator, and how long this rank may run
 - ``execution``: starts the program together with the others, and ends it with them
 - ``parts``: the first rank joins the outputs and logs of all
-- ``interim``: live logs with their rank, and checkpoints of one moment
+- ``live_artifacts``: live logs with their rank, and checkpoints of one moment
 """

@@ -10,19 +10,19 @@ from typing import Any, Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.times import duration
-from keyquorum_gpu_worker.attempt.execution import Execution
-from keyquorum_gpu_worker.attempt.holding import HeldResultWriter
-from keyquorum_gpu_worker.attempt.outputs import JobOutputs, collect_outputs
-from keyquorum_gpu_worker.attempt.ranks.interim import Lines, log_room
-from keyquorum_gpu_worker.attempt.ranks.meeting import ENDED, READY, Meeting
-from keyquorum_gpu_worker.attempt.ranks.parts import RankParts, end_of, front_of, sealing_of
-from keyquorum_gpu_worker.attempt.surroundings import JobLostError
-from keyquorum_gpu_worker.environment.provider import Environment
-from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.jail.specification import Setup
+from keyquorum_gpu_worker.jobs.attempt.context import JobLostError
+from keyquorum_gpu_worker.jobs.attempt.execution import Execution
+from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
+from keyquorum_gpu_worker.jobs.attempt.ranks.live_artifacts import Lines, log_room
+from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import ENDED, READY, Meeting
+from keyquorum_gpu_worker.jobs.attempt.ranks.parts import RankParts, end_of, front_of, sealing_of
+from keyquorum_gpu_worker.jobs.environment.provider import Environment
+from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.plaintext import EncryptedArtifact
+from keyquorum_gpu_worker.sandbox.runner import JobRun
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
+from keyquorum_gpu_worker.sandbox.specification import Setup
+from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter
 
 _STOPPED: Final = "another rank has failed"
 _NETWORK_SECONDS: Final = 30

@@ -18,20 +18,20 @@ from typing import Final
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.errors import KeyquorumError, UnavailableError
-from keyquorum_core.job.interim import CHECKPOINT_KINDS
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
 from keyquorum_core.job.ranks import kind_of, line_start, rank_checkpoint_binding
-from keyquorum_gpu_worker.attempt.checkpoints import Checkpoints
-from keyquorum_gpu_worker.attempt.interim import Interim
-from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
-from keyquorum_gpu_worker.attempt.snapshot import CheckpointSnapshots, FilesChangedError, Listing
-from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
-from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
-from keyquorum_gpu_worker.coordinator.transfer import download_through
-from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure, remove_tree
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.heartbeat import Heartbeat
+from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
+from keyquorum_gpu_worker.cluster.transfer import download_through
+from keyquorum_gpu_worker.jobs.attempt.checkpoints import Checkpoints
+from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
+from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
+from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import Meeting
+from keyquorum_gpu_worker.jobs.attempt.snapshot import CheckpointSnapshots, FilesChangedError, Listing
+from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure, remove_tree
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue
+from keyquorum_runtime.rpc.unverified import UnverifiedValue
 
 _LABEL_BYTES: Final = 32
 

@@ -17,14 +17,14 @@ from keyquorum_core.derivation import MOST_KEYS, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.ranks import AGREEMENT_CHECK, Attempt, Card, RankNote
 from keyquorum_core.times import duration
-from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.jobs.attempt.context import JobLostError, Surroundings
+from keyquorum_gpu_worker.jobs.network.private import Network, NetworkPeer
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, Stop
-from keyquorum_gpu_worker.network.private import Network, NetworkPeer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import UnverifiedValue, hint, to_verify
 from keyquorum_runtime.rpc.retry import may_pass
+from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, to_verify
 
 READY: Final = 1
 ENDED: Final = 2

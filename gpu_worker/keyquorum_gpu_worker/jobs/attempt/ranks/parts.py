@@ -23,16 +23,16 @@ from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.bundle import BLOCK_BYTES, BundleLimits, read_bundle
 from keyquorum_core.job.bundle_names import split_name
 from keyquorum_core.job.ranks import kind_of
-from keyquorum_gpu_worker.attempt.outputs import JobOutputs
-from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
-from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.coordinator.documents import JobDocuments
-from keyquorum_gpu_worker.coordinator.transfer import download_through
-from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, failure
-from keyquorum_gpu_worker.job_end import JobOutcome
+from keyquorum_gpu_worker.cluster.documents import JobDocuments
+from keyquorum_gpu_worker.cluster.transfer import download_through
+from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
+from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs
+from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import Meeting
+from keyquorum_gpu_worker.jobs.outcome import JobOutcome
+from keyquorum_gpu_worker.sandbox.scratch import MAX_ENTRIES, failure
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.transfer import Waits
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.unverified import to_verify
 
 _OWN_ROOM: Final = 512 << 10  # the first rank keeps this for its notes
 _RESERVED: Final = re.compile(r"rank-[0-9]+(/|$)", re.IGNORECASE)

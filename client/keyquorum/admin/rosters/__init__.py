@@ -1,0 +1,9 @@
+"""Makes and changes rosters, which list the custodians and operators of a cluster.
+
+- ``certificates``: new TLS certificates for the next roster
+- ``commands``: the commands
+- ``editing``: makes rosters, changes them and signs them
+- ``minimum_version``: the oldest release that a roster permits
+- ``rekeying``: replaces a custodian's keys
+- ``review``: finds a roster's previous version, and the signatures that it lacks
+"""

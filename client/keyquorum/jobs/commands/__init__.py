@@ -1,0 +1,7 @@
+"""The commands for jobs and workers.
+
+- ``job``: submits jobs, and fetches their results
+- ``packed``: ``job pack``, ``verify``, ``fetch`` and ``unpack``
+- ``result_output``: shows and saves a job's result
+- ``worker``: shows the cluster's workers
+"""

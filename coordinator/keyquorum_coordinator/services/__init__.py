@@ -1,0 +1,7 @@
+"""Stores long-running services, and gives their agents leases.
+
+- ``agents``: which agents may run a service, and why they stopped
+- ``api``: long-running services, and the leases of their agents
+- ``store``: long-running services
+- ``tables``: tables about long-running services
+"""
