@@ -95,7 +95,7 @@ def _rows_of_the_threat_model() -> list[str]:
 
 def _cited(text: str) -> list[Path]:
     names = re.findall(r"`([\w/]+\.py)`", text)
-    return [ROOT / "tests" / re.sub(r"^promises/", "adversarial/promises/", name) for name in names]
+    return [ROOT / "tests" / name for name in names]
 
 
 def test_every_claim_of_the_threat_model_names_tests_that_exist() -> None:
