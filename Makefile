@@ -110,7 +110,7 @@ fuzz: $(STAMP)
 
 # Every bit of genuine evidence, one at a time; CI takes 2 000 of each type.
 flips: $(STAMP)
-	KEYQUORUM_EVERY_BIT=1 $(PYTEST) --all-cases -n 2 tests/adversarial/evidence/test_bit_flips.py
+	KEYQUORUM_EVERY_BIT=1 $(PYTEST) --all-cases -n 2 tests/adversarial/attestation/test_bit_flips.py
 
 # The tests that take minutes, and all cases of sampled ones: a kill at every write, a lie at every call, mixed releases.
 soak: $(STAMP)

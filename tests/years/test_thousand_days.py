@@ -1,7 +1,7 @@
 """``make years``: 1,000 days of a cluster of real processes, operated as the manual says.
 
 Release 0.1 creates the cluster, so the certificates in its roster end on day 825. The clock moves while the services
-run. Certificates that last ten years are renewed twice in ``tests/e2e/operating/test_certificate_renewal.py``.
+run. Certificates that last ten years are renewed twice in ``tests/e2e/cluster/test_certificate_renewal.py``.
 
 One service and one grant must work on every day that the clock stops at. ``make years EVENTS="grow_the_cluster"`` tries
 only the named events, from day 200 on.

@@ -1,7 +1,7 @@
 """The one place that judges what became of a command's changes (docs/spec/changes.md, "What a command reports").
 
 A command puts each of its parts into one :class:`CommandReport`. It does not judge them itself:
-``tests/unit/client/test_report.py`` finds code that does.
+``tests/unit/cluster/test_report.py`` finds code that does.
 """
 
 from __future__ import annotations

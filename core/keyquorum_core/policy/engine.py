@@ -6,7 +6,7 @@ failed. Cedar ignores policies that fail. Here a failure denies the request, bec
 
 Cedar needs about a microsecond for each policy in a set, so it gets only the policies that can match the request, and
 only the values that these read. A policy for another classification, for example, is left out. No decision changes:
-``tests/unit/policy/test_policy_engine.py`` compares it with Cedar's decision over all policies
+``tests/unit/policies/test_policy_engine.py`` compares it with Cedar's decision over all policies
 (:meth:`PolicyEngine.decide_afresh`).
 """
 

@@ -318,7 +318,7 @@ def test_killed_at_any_write_before_it_is_binding_it_can_be_given_up(
         committee.open_all()
         before = derived_by_holders(committee, 1)
         burning[committee.directory(name) / "keystore.db"] = Fuse(number, "after")
-        monkeypatch.setattr("tests.adversarial.ceremonies.test_ceremony_deaths.survive", give_up)
+        monkeypatch.setattr("tests.adversarial.keys.test_ceremony_deaths.survive", give_up)
         with pytest.raises(GivenUpError):
             case.run(committee)
         monkeypatch.undo()

@@ -72,7 +72,7 @@ def test_g1_the_coordinator_never_holds_the_job_key_or_a_contribution(
 ) -> None:
     """G1: no such secret is in the coordinator's database, store, memory or network traffic, or in any log.
 
-    tests/adversarial/custodians/test_what_custodians_say.py checks the messages before TLS encrypts them.
+    tests/adversarial/gate/test_what_custodians_say.py checks the messages before TLS encrypts them.
     """
     layout, cluster, relays = recorded
     with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:

@@ -64,7 +64,7 @@ NAMES = (
 )
 """The tutorials use these examples."""
 ELSEWHERE = r"recover --only"
-"""tests/e2e/losses/test_no_cluster.py uses these examples."""
+"""tests/e2e/addons/test_no_cluster.py uses these examples."""
 NO_VALUES = r"revoke measurement subject|attest measure tdx --two-passes"
 
 

@@ -167,8 +167,8 @@ def test_all_modules_and_extras_load_with_the_lowest_versions(machine, lowest):
 def test_the_reasons_for_the_lowest_versions_hold(lowest):
     """The demo does not notice these."""
     tests = [
-        "listeners/test_wire_tls.py::test_g4_the_tls_key_exchange_is_post_quantum",
-        "listeners/test_admission_server.py::test_old_tls_is_refused",
+        "cluster/test_wire_tls.py::test_g4_the_tls_key_exchange_is_post_quantum",
+        "admission/test_admission_server.py::test_old_tls_is_refused",
         "coordinator/test_coordinator_postgresql.py::test_a_server_that_says_nothing_delays_only_those_who_ask_it",
     ]
     [packages] = lowest.parent.glob("lib/*/site-packages")

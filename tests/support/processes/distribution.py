@@ -8,7 +8,7 @@ from pathlib import Path
 from xdist.scheduler import LoadFileScheduling
 
 # In `make soak`, this file alone takes hours. Its tests are independent, so three processes share it.
-_LONGEST = "tests/adversarial/coordinator/test_lies_at_every_call.py"
+_LONGEST = "tests/adversarial/cluster/test_lies_at_every_call.py"
 
 
 class ByCluster(LoadFileScheduling):

@@ -1,5 +1,5 @@
 """TPM collection against a library that answers as tpm2-pytss does, with keys in software; a real TPM is in
-tests/integration/worker/test_swtpm.py."""
+tests/integration/attestation/test_swtpm.py."""
 
 from __future__ import annotations
 

@@ -285,7 +285,7 @@ def _verify_with_sept_ve(quote: TdxQuote, collateral: Collateral, chain: ChainRo
     """Check 4 for a TD without SEPT_VE_DISABLE, which the library cannot be told to accept.
 
     The library checks the attributes last, so exactly this objection means that checks 4a to 4g passed. Its version is
-    pinned, and tests/unit/vendors/test_tdx_sept_ve.py proves the order. The whole text is compared, because other
+    pinned, and tests/unit/attestation/test_tdx_sept_ve.py proves the order. The whole text is compared, because other
     objections can quote the evidence.
     """
     objection = _objection(quote, collateral, chain, now)
