@@ -55,7 +55,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.tpm_counters import Tpms
 from tests.support import vendor
-from tests.support.custodian import build_committee
+from tests.support.bed.committee import found_committee
 from tests.support.machines import soft_tpm
 from tests.support.machines.swtpm import Manufacturer
 from tests.support.vendors import azure, intel_vendor, nitro_vendor, nvidia, nvswitch
@@ -334,7 +334,7 @@ def _openssl_speed() -> Mapping[str, object]:
 def _kept() -> dict[str, object]:
     """Measures a custodian's cache of accepted appraisals, with a real keystore."""
     with tempfile.TemporaryDirectory(prefix="keyquorum-bench-custodian-") as scratch:
-        committee = build_committee(Path(scratch))
+        committee = found_committee(Path(scratch))
         try:
             node = committee.open("ch-1")
             document = committee.evidence(RecipientKey.generate(), Identity.generate())

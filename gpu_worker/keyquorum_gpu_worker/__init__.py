@@ -1,8 +1,8 @@
 """The keyquorum GPU worker, which runs jobs inside an attested enclave.
 
 For each job, it makes new keys in memory and proves with evidence what machine it runs on. It combines the custodians'
-shares into the job's key, decrypts the bundle into a private folder and runs the job in a jail. It returns encrypted
-results with a signed statement.
+shares into the job's key, decrypts the bundle into a private folder and runs the job in a sandbox. It returns
+encrypted results with a signed statement.
 
 - ``guest``: the start inside the measured machine
 - ``cli``: the ``keyquorum-worker`` command
@@ -18,7 +18,7 @@ results with a signed statement.
 - ``leftovers``: cleans the scratch folder of a worker that has ended
 - ``machine``: this machine's GPUs, CPUs and memory
 - ``stopping``: ends the worker on signals
-- ``legacy``: what differs in a cluster without an oldest release
+- ``legacy``: what differs in a cluster without a minimum cluster version
 - ``data``: fetches and decrypts data sets
 - ``jobs``: runs jobs
 - ``sharing``: holds results for the review of a data set's owner

@@ -16,7 +16,8 @@ ONLY_LOST = Sources._layers, "for lost in layers", "for lost in layers[:-1] or l
 DEFENCES = {
     # Each has the family, the promise that breaks, and the edit with its story.
     "the log's own change restricts too": (
-        "revocations", HIDDEN, LedgerChanges.restricting, "[found, *kept]", "kept or [found]", "revoke alice, continue, sign"
+        "revocations", HIDDEN, LedgerChanges.restricting, "[found, *kept]", "kept or [found]",
+        "revoke alice, continue, sign"
     ),
     "a kept change restricts too": ("ciphers", UNDONE, Sources._layers, "self.log.lost_depth + 1", "1", ONCE),
     "only a decided change ends it": (
@@ -73,7 +74,9 @@ DEFENCES = {
         "revocations", HIDDEN, LedgerDocuments.update, "(*newest, *decided)", "newest",
         "revoke bob, continue, revoke alice, lift alice",
     ),
-    "statements name what is held back": ("ciphers", FALSE, RetainedChanges._in_force, "if each is not None", "if False", ONCE),
+    "statements name what is held back": (
+        "ciphers", FALSE, RetainedChanges._in_force, "if each is not None", "if False", ONCE
+    ),
     # After a lost approval, its kept mark refuses too. So only a log that has lost none shows this defence.
     "the log's own refusal counts": (
         "approvals", FALSE, Approvers._in_force, "not view.value(", "0 and view.value(", "continue, refuse"

@@ -40,11 +40,12 @@ MADE_UP = [
     BackupBodyRecord("evidence", {"sha256": hashlib.sha256(b"evidence").hexdigest()}, b"evidence"),
     BackupBodyRecord("quarantine", {"evidence_sha256": "", "job_id": "", "lifted_at": 0, "message": "m", "raised_at": 1,
                           "reason": "EVIDENCE", "why": ""}, b'["worker:ab"]'),
-    BackupBodyRecord("lease", {"epoch": 1, "granted_at": 1, "job_id": "a" * 26, "key_id": "key-1", "recipient_sha256": "ab" * 32,
-                     "renewals": 0, "revoked": "", "until": 2}, b"{}"),
+    BackupBodyRecord("lease", {"epoch": 1, "granted_at": 1, "job_id": "a" * 26, "key_id": "key-1",
+                     "recipient_sha256": "ab" * 32, "renewals": 0, "revoked": "", "until": 2}, b"{}"),
     BackupBodyRecord("alarm", {"cleared_at": 0, "evidence": "ab" * 32, "kind": "fork", "raised_at": 1, "why": ""},
            b"\0\0\0\1xy"),
-    BackupBodyRecord("accusation", {"ceremony_id": "0c" * 16, "custodian": "de-1", "found_at": 1, "what": "w"}, b"\0\0\0\1xy"),
+    BackupBodyRecord("accusation", {"ceremony_id": "0c" * 16, "custodian": "de-1", "found_at": 1, "what": "w"},
+           b"\0\0\0\1xy"),
 ]  # fmt: skip
 
 

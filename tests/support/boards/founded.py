@@ -66,9 +66,6 @@ def scene(founded, tmp_path, request):
         yield scene
 
 
-both_rosters = pytest.mark.parametrize("scene", ["ledger", "older"], indirect=True)
-
-
 def stated_by(scene, monkeypatch):
     """Inboxes get the ledger's newest changes as ch-1 has judged them."""
     with scene.custodian("ch-1") as node:

@@ -120,7 +120,9 @@ def _middle(when: int) -> list[bytes]:
             DrillEntry(drill=name, passed=ms < 9999, report_sha256=digest(name), duration_ms=ms, time=when).to_bytes()
             for name, ms in (("custodian-down", 1840), ("jurisdiction-lost", 2210), ("coordinator-killed", 60_000))
         ),
-        AlarmEntry(alarm="log-stalled", seat="custodian/is-1", evidence_sha256=digest("alarm"), time=when + 200).to_bytes(),
+        AlarmEntry(
+            alarm="log-stalled", seat="custodian/is-1", evidence_sha256=digest("alarm"), time=when + 200
+        ).to_bytes(),
         Ceremony(
             ceremony_id=digest("rotate")[:32], kind="rotate", key_id="genome", epoch=2, plan_sha256=digest("rp"),
             roster_sha256=digest("roster"), certificate_sha256=digest("rc"), reason="", time=when + 300,

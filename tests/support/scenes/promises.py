@@ -1,4 +1,4 @@
-"""Committees for the tests in tests/adversarial/promises. Their custodians share a clock that the test sets."""
+"""Committees for the tests of keyquorum's promises. Their custodians share a clock that the test sets."""
 
 from __future__ import annotations
 

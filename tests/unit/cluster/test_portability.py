@@ -19,7 +19,8 @@ WITH_FILES = ("arguments", "data", "files", "results", "storage")
 @pytest.mark.timeout(900)
 def test_the_clients_tests_pass_with_the_standard_library_of_windows(tmp_path):
     names = ["*"] if os.environ.get("KEYQUORUM_SOAK") else WITH_FILES
-    files = [file for name in names for file in sorted(HERE.glob(f"test_client_{name}.py"))]
+    files = [file for name in names for file in sorted(HERE.parent.glob(f"*/test_client_{name}.py"))]
+    assert len(files) >= len(WITH_FILES)
     command = [
         sys.executable,
         "-m",

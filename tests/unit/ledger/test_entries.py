@@ -92,7 +92,8 @@ def test_members_are_pinned() -> None:
     found = {
         kind.TYPE: (kind.VERSION, " ".join(sorted(field.name for field in dataclasses.fields(kind))))
         for kind in (
-            JobSubmitted, JobDenied, TelemetryEntry, ResultEntry, Ceremony, RosterInUseEntry, RevocationEntry, DrillEntry, AlarmEntry, SuccessorLedgerEntry
+            JobSubmitted, JobDenied, TelemetryEntry, ResultEntry, Ceremony, RosterInUseEntry,
+            RevocationEntry, DrillEntry, AlarmEntry, SuccessorLedgerEntry
         )
     }  # fmt: skip
     decided = "decision_sha256 {} policy_sha256 policy_version {}"

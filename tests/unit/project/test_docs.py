@@ -74,7 +74,7 @@ def test_messages_that_the_manual_quotes_exist() -> None:
     assert [(page, words) for page, words in quoted if words not in source] == []
 
 
-@pytest.mark.parametrize("role", ["core", "runtime", "custodian", "coordinator", "client", "worker"])
+@pytest.mark.parametrize("role", ["core", "runtime", "custodian"])
 def test_the_map_has_the_layers_of_the_import_contracts(role):
     contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     (layers,) = (each["layers"] for each in contracts if re.fullmatch(f"layers of (the )?{role}", each["name"]))
@@ -83,6 +83,15 @@ def test_the_map_has_the_layers_of_the_import_contracts(role):
     named = re.findall(r"`(\w+)`", " ".join(row.split("|")[1] for row in table.strip().splitlines()))
     assert sorted(named) == sorted(depth)
     assert named == sorted(named, key=depth.get)
+
+
+@pytest.mark.parametrize(
+    "package", ["client/keyquorum", "coordinator/keyquorum_coordinator", "gpu_worker/keyquorum_gpu_worker"]
+)
+def test_the_map_names_every_folder_of_a_role_with_features(package):
+    section = (ROOT / "docs/architecture.md").read_text().partition("## Features\n")[2].partition("\n## ")[0]
+    folders = {init.parent.name for init in (ROOT / package).glob("*/__init__.py")}
+    assert folders - set(re.findall(r"`(?:keyquorum\.)?(\w+)", section)) == set()
 
 
 def test_the_sizes_in_the_guide_for_code_reviews_are_within_a_tenth() -> None:
