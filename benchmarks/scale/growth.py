@@ -68,7 +68,7 @@ async def until_read(layout: Layout) -> None:
                 with contextlib.suppress(UnavailableError):  # the coordinator refuses while it reads
                     size, stated = (await client.status()).ledger.size, (await changes.ask()).statements.valid
                     if len(stated) == len(client.profile.quorum.ids) and all(
-                        each.committed_size >= size for each in stated.values()
+                        each.decided_size >= size for each in stated.values()
                     ):
                         return
                 await asyncio.sleep(2)

@@ -238,7 +238,7 @@ class LedgerStatements:
             elif each.leaving:
                 missing[name] = "the roster that removes or replaces a custodian is not committed yet"
             # It cannot tell the real log from a false one, so a continuation could make it forget the change.
-            elif not each.decided_at and not each.committed_size:
+            elif not each.decided_at and not each.decided_size:
                 missing[name] = "it waits for its first decision in this ledger"
         return missing
 

@@ -103,7 +103,7 @@ class LedgerStatement(JsonRecord, SignedRecord):
     """The digest of the newest roster that it has read in the ledger."""
     size: Count
     """The number of leaves that it has read."""
-    committed_size: Count
+    decided_size: Count
     time: Time
     """By its own clock."""
     decided_at: Time

@@ -168,7 +168,7 @@ def main() -> None:
         vectors.append({"name": name, "expect": expect, **members})
     tag, nonce, signer = Topic("data-set", "alice/cohort", ALICE).tag, "00" * 16, FIRST.custodians[0].id
     stated = LedgerStatement(
-        cluster_id=FIRST.digest, nonce=nonce, roster=FIRST.digest, ledger_roster=FIRST.digest, size=4, committed_size=3,
+        cluster_id=FIRST.digest, nonce=nonce, roster=FIRST.digest, ledger_roster=FIRST.digest, size=4, decided_size=3,
         history=NO_HISTORY, knows="", knows_decided=True, topics=(TopicState(tag, "cd" * 32, DATA),),
         time=NOW, decided_at=NOW, max_decision_age=86400, ledger_time=NOW, decided_time=NOW,
     )  # fmt: skip

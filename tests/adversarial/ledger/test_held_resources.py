@@ -38,7 +38,7 @@ def test_segments_of_many_lengths_do_not_stay_in_memory(tmp_path):
 def test_the_agent_learns_of_the_keepers_end_while_no_one_reads_its_log(blocking):
     reader, writer = os.pipe()
     os.set_blocking(writer, blocking)
-    program = "from keyquorum_gpu_worker.services import keeper; keeper._LAST_LINES_SECONDS = 0.1" + SERVICE
+    program = "from keyquorum_gpu_worker.services import watchdog; watchdog._LAST_LINES_SECONDS = 0.1" + SERVICE
     command = [sys.executable, "-c", program, "head -c 100000 /dev/zero"]
     with subprocess.Popen(command, stdout=writer) as agent, open(reader, "rb") as log:
         os.close(writer)

@@ -195,7 +195,7 @@ class Client:
         patch.setattr(change_outcomes, "_LOG", SimpleNamespace(warning=lambda *_: None))
         patch.setattr(keys, "_PAUSES", ())
         for module in (keys, outcomes):
-            patch.setattr(module, "Changes", lambda *_: self)
+            patch.setattr(module, "ClusterChanges", lambda *_: self)
         patch.setattr(held_epochs, "asyncio", _Now)
         for name in ("fetch_key", "_all_pages", "get_key", "all_as_stated", "_ask", "_as_stated", "_not_newest"):
             patch.setattr(keys, name, getattr(self, f"_{name.lstrip('_')}"))

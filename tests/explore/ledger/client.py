@@ -118,7 +118,7 @@ class Client:
             roster=decided.roster.digest,
             ledger_roster=(decided if self._without is Defence.SETTLED_ROSTER else newest).roster.digest,
             size=0,
-            committed_size=0,
+            decided_size=0,
             time=NOW,
             decided_at=NOW,
             max_decision_age=_AGE,

@@ -99,12 +99,12 @@ class Rules:
         code["commit_progress"] = committing["commit_progress"]
         code["peek_roster"] = words["peek_roster"] = lambda content: content
         code["LedgerStore"] = lambda disk: disk
-        code["Requests"] = lambda disk, admin, kind: admin
+        code["AdminRequests"] = lambda disk, admin, kind: admin
         code["roster_before"] = lambda disk, roster: disk.older and disk.older.roster
         code["served_before"] = lambda disk, roster, me: disk.served_before
         code["has_signed_handover"] = lambda disk, topic: True  # the search forges none
-        self._decisions = code["Decisions"]
-        self._confirmations = words["Confirmations"]
+        self._decisions = code["LedgerCommits"]
+        self._confirmations = words["CommitDeclarations"]
         self.run = lru_cache(maxsize=1 << 16)(self._run)
 
     def _run(self, me: Voter, memory: Memory, shown: Shown) -> Result:

@@ -56,8 +56,8 @@ def folder(tmp_path):
 
 SERVICE = """
 import dataclasses, json, sys
-from keyquorum_gpu_worker.services.watchdog import ConfinedCommand, Folder, start_watchdog
-folder = Folder.private()
+from keyquorum_gpu_worker.services.watchdog import ConfinedCommand, ServiceFolder, start_watchdog
+folder = ServiceFolder.private()
 (folder.files / "code").mkdir(parents=True)
 command = ConfinedCommand(["/bin/sh", "-c", sys.argv[1]], {}, str(folder.files), [], [], None, [], True)
 with start_watchdog(folder, for_command=True) as keeper, keeper.makefile("rw") as lines:

@@ -18,7 +18,8 @@ from keyquorum_runtime.terminal.commands import Command, HelpSection, Program
 
 HEAVY = (
     *("pydantic", "rich", "yaml", "packaging", "h11", "numpy", "cedarpy", "lxml", "structlog"),
-    *("keyquorum.jobs", "keyquorum.admin.proposals", "keyquorum.admin.operators", "keyquorum.admin.methods"),
+    *("keyquorum.jobs", "keyquorum.admin.proposals", "keyquorum.admin.methods", "keyquorum.addons"),
+    *("keyquorum.admin.keys.ceremonies", "keyquorum.admin.rosters", "keyquorum.services", "keyquorum.sharing.grants"),
     *("keyquorum_core.attestation", "keyquorum_core.policy", "keyquorum_core.offline", "keyquorum_runtime.joining"),
 )
 LOADED = """
@@ -51,9 +52,12 @@ def test_version_and_help_load_no_library(word):
 @pytest.mark.parametrize(
     ("modules", "unused"),
     [
-        ("cli.operators.key sync admin.key_methods", ("nacl", "cryptography.x509", "keyquorum_core.release.answers")),
-        ("cli.owners.seal data.sealed.sealing data.classifications data.file", ()),
-        ("cli.owners.data sync data.methods data.formats.sealed", ("cryptography.x509", "sqlite3")),
+        (
+            "admin.keys.commands.key sync admin.keys.methods",
+            ("nacl", "cryptography.x509", "keyquorum_core.release.answers"),
+        ),
+        ("data.commands.seal data.sealed.sealing data.classifications data.file", ()),
+        ("data.commands.files sync data.methods data.formats.sealed", ("cryptography.x509", "sqlite3")),
     ],
     ids=["key list", "seal", "data decrypt"],
 )

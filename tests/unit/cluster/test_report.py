@@ -14,7 +14,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 
 CLIENT = Path(keyquorum.__file__).parent
-MECHANISM = {"cluster/changes.py", "cluster/report.py"}
+MECHANISM = {"cluster/changes.py", "cluster/change_outcomes.py"}
 LOST = StateError(Reason.NOT_FOUND, "there is no such thing")
 WEAKEST_FIRST = [
     Confirmation(ChangeOutcome.FAILED, {"a": "late"}),
@@ -82,7 +82,7 @@ def judgements(source):
     """The lines that enter a change without a report, or that judge an outcome."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("keyquorum_core.changes"):
-            yield from (node.lineno for each in node.names if each.name == "Outcome")
+            yield from (node.lineno for each in node.names if each.name == "ChangeOutcome")
         if isinstance(node, ast.Attribute) and node.attr in ("applied", "Enter", "everywhere_by"):
             yield node.lineno
         if isinstance(node, ast.Constant) and "has failed:" in str(node.value):
@@ -100,7 +100,7 @@ def unjudged_reports(source):
     tree = ast.parse(source)
     ended = {id(inner) for each in ast.walk(tree) if isinstance(each, ast.withitem) for inner in ast.walk(each)}
     ended |= {id(each.value) for each in ast.walk(tree) if isinstance(each, ast.Return)}
-    makers = ("Report", "_report", "notice_report", "revocation_report")
+    makers = ("CommandReport", "_report", "notice_report", "revocation_report")
     made = (each for each in ast.walk(tree) if isinstance(each, ast.Call) and ast.unparse(each.func) in makers)
     return {each.lineno for each in made if id(each) not in ended}
 
@@ -109,12 +109,12 @@ def unjudged_reports(source):
 def test_only_the_report_enters_and_judges_changes():
     sources = {path.relative_to(CLIENT).as_posix(): path.read_text() for path in CLIENT.rglob("*.py")}
     assert {name for name, text in sources.items() if any(judgements(text))} == MECHANISM
-    users = {name: text for name, text in sources.items() if "cluster.report import" in text or "_report()" in text}
+    users = {name: text for name, text in sources.items() if "change_outcomes import" in text or "_report()" in text}
     assert {name: lines for name, text in users.items() if (lines := unjudged_reports(text))} == {}
 
 
 def test_the_search_finds_each_way_around_the_report():
-    ways = "await changes.enter(content)", "found.applied", "from keyquorum_core.changes.agreement import Outcome"
+    ways = "await changes.enter(content)", "found.applied", "from keyquorum_core.changes.agreement import ChangeOutcome"
     assert all(any(judgements(each)) for each in (*ways, "stub.Enter", "statements.confirmation(digest)"))
     assert any(judgements('f"{what} has failed: it is void"'))
-    assert unjudged_reports("report = Report(needs, step)") == {1}
+    assert unjudged_reports("report = CommandReport(needs, step)") == {1}

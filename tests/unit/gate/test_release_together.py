@@ -121,7 +121,7 @@ def test_those_that_pass_are_kept_by_one_commit_and_one_that_fails_takes_none_do
     outcomes: list[CustodianAnswer | Exception] = []
     before = release_count(node.keystore)
     count = commits(node, lambda: outcomes.extend(node.gate.release_together([*requests, requests[0]])))
-    assert told(outcomes) == ["Answer", "WRONG_JOB", "Answer", "Answer", "Answer"]
+    assert told(outcomes) == ["CustodianAnswer", "WRONG_JOB", "CustodianAnswer", "CustodianAnswer", "CustodianAnswer"]
     assert count == 1
     assert recorded(node, *requests) == [True, False, True, True]
     assert release_count(node.keystore) == before + 3
@@ -134,7 +134,7 @@ def test_a_release_whose_recipient_has_left_is_checked_counted_and_recorded_with
     asking = Asking(committee)
     asked = [asking.unknown(), asking.worker(), *(asking.owner() for _ in range(QUOTA))]
     outcomes = node.gate.release_together([replace(each, unheard=True) for each in asked])
-    assert told(outcomes) == ["WRONG_JOB", *["Answer"] * QUOTA, "QUOTA"]
+    assert told(outcomes) == ["WRONG_JOB", *["CustodianAnswer"] * QUOTA, "QUOTA"]
     assert {(each.sealed, each.signature) for each in outcomes if isinstance(each, CustodianAnswer)} == {(b"", b"")}
     assert recorded(node, *asked) == [False, *[True] * QUOTA, False]
     assert len(node.leases.all(int(committee.clock()))) == 1
@@ -156,7 +156,11 @@ def test_a_commit_that_fails_fails_those_in_it_and_leaves_nothing_of_them(
     assert not any(recorded(node, *requests))
     assert node.leases.all(int(committee.clock())) == ()
     # Nothing remains in memory either: the worker's next release counts as its first, and the owner's quota is unused.
-    assert told(node.gate.release_together(requests)) == ["Answer", "WRONG_JOB", *["Answer"] * (QUOTA - 1)]
+    assert told(node.gate.release_together(requests)) == [
+        "CustodianAnswer",
+        "WRONG_JOB",
+        *["CustodianAnswer"] * (QUOTA - 1),
+    ]
     assert [lease.renewals for lease in node.leases.all(int(committee.clock()))] == [0]
     assert told(node.gate.release_together([asking.owner()])) == ["QUOTA"]
 
@@ -170,7 +174,12 @@ def test_what_is_written_for_one_of_them_keeps_the_releases_before_it(
     """
     asking, other = Asking(committee), Asking(committee)
     requests = [asking.worker(), asking.worker(chip=1), asking.worker(), other.owner()]
-    assert told(node.gate.release_together(requests)) == ["Answer", "PROVENANCE", "QUARANTINED", "Answer"]
+    assert told(node.gate.release_together(requests)) == [
+        "CustodianAnswer",
+        "PROVENANCE",
+        "QUARANTINED",
+        "CustodianAnswer",
+    ]
     assert [lease.revoked for lease in node.leases.all(int(committee.clock()))] == ["PROVENANCE"]
     assert recorded(node, *requests) == [True, False, False, True]
     assert node.quarantine.in_force == 1
@@ -191,7 +200,7 @@ def test_a_commit_that_fails_on_the_way_fails_those_before_it_alone(
 
     with monkeypatch.context() as patch:
         patch.setattr(MortalKeystore, "_commit", full_at_first)
-        assert told(node.gate.release_together(requests)) == ["STORAGE", "PROVENANCE", "Answer"]
+        assert told(node.gate.release_together(requests)) == ["STORAGE", "PROVENANCE", "CustodianAnswer"]
     assert recorded(node, *requests) == [False, False, True]
     assert node.leases.all(int(committee.clock())) == ()
 
@@ -212,7 +221,7 @@ def test_killed_at_the_commit_it_remembers_all_or_nothing_and_then_answers(
     assert recorded(node, *requests) == [when == "after"] * 3
     again = [committee.logged(each) for each in requests]
     # No request was answered, so all are repeated. The worker's evidence used a window that was lost with the process.
-    assert told(node.gate.release_together([again[0], again[2]])) == ["Answer", "Answer"]
+    assert told(node.gate.release_together([again[0], again[2]])) == ["CustodianAnswer", "CustodianAnswer"]
     assert recorded(node, *requests) == [True, when == "after", True]
 
 
@@ -230,7 +239,7 @@ def test_a_full_disk_at_a_write_loses_the_group_and_the_next_one_is_kept(
 
     with monkeypatch.context() as patch:
         patch.setattr(MortalKeystore, "change", full)
-        assert told(node.gate.release_together(requests)) == ["STORAGE", "STORAGE", "Answer"]
+        assert told(node.gate.release_together(requests)) == ["STORAGE", "STORAGE", "CustodianAnswer"]
     assert recorded(node, *requests) == [False, False, True]
 
 

@@ -23,7 +23,7 @@ import dataclasses, enum, functools, itertools, os, socket, subprocess, sys, typ
 import numpy
 import helper
 from keyquorum.jobs.executor import program, project, snapshots, values, versions
-from keyquorum.jobs.executor.serving import HEADER, Kind as Frame
+from keyquorum.jobs.executor.serving import HEADER, FrameKind as Frame
 
 listener = socket.create_server(("127.0.0.1", 0))
 address = f"127.0.0.1:{listener.getsockname()[1]}"
@@ -31,7 +31,7 @@ job = subprocess.Popen(
     [sys.executable, "-m", "keyquorum.jobs.executor.relay", program.PYTHON, address, "60", "hide"],
     env={**os.environ, "KEYQUORUM_OUTPUT": "."},
 )
-file, known = listener.accept()[0].makefile("rwb"), snapshots.Snapshots(project.Project([helper]), 1 << 20)
+file, known = listener.accept()[0].makefile("rwb"), snapshots.ValueSnapshots(project.Project([helper]), 1 << 20)
 numbers, sent = itertools.count(1), {}
 
 def call(function, *arguments):

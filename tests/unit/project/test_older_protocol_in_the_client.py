@@ -11,20 +11,20 @@ from keyquorum.legacy.protocol import OLDER_PARTS
 CLIENT = Path(__file__).resolve().parents[3] / "client" / "keyquorum"
 
 EXCEPTIONS = {
-    "admin/collateral/delivery.py:exchange": "only a ledger takes the appointment of a signer",
-    "admin/inbox/": "the board's chain of rosters can contain the upgrade",
+    "addons/collateral/delivery.py:exchange": "only a ledger takes the appointment of a signer",
+    "admin/proposals/": "the board's chain of rosters can contain the upgrade",
     "admin/status/cluster.py:cluster_status": "the status says whether custodians have signed it",
-    "cli/operators/cluster_plan.py": "the board's chain of rosters can contain the upgrade",
-    "cli/operators/key.py:show": "says that the states are not verified",
-    "cli/operators/roster.py:show_roster": "prints the oldest release",
-    "cli/operators/roster_change.py:follow": "the given rosters can contain the upgrade",
-    "console/policy.py:show": "only a ledger has decided documents to show",
-    "data/listing.py:of": "data sets, grants and services get no listing",
+    "admin/proposals/commands/plan.py": "the board's chain of rosters can contain the upgrade",
+    "admin/keys/commands/key.py:show": "says that the states are not verified",
+    "admin/rosters/commands/roster.py:show_roster": "prints the oldest release",
+    "admin/rosters/commands/change.py:follow": "the given rosters can contain the upgrade",
+    "addons/console/policy.py:show": "only a ledger has decided documents to show",
+    "data/ledger_changes.py:of": "data sets, grants and services get no listing",
     "jobs/folders/regions.py:spell": "only statements can confirm a spelling",
     "jobs/methods.py:_require_packed_epoch": "only statements show that an epoch has ended",
     "jobs/outcomes/verify.py": "tests the roster under which the job's epoch was made",
     "jobs/packed/committee.py:fetch_committee": "the proof consists of statements",
-    "jobs/reviews/methods.py:_require_present": "only statements show that an identity was replaced",
+    "sharing/reviews/methods.py:_require_present": "only statements show that an identity was replaced",
 }
 """Each place is a folder, a module or a function."""
 

@@ -17,10 +17,10 @@ EXCEPTIONS = {
     "custodian backup/rejoin.py _rosters_of_log": "earlier rosters",
     "custodian decide/ceremonies/rebuilding.py _is_older_than_ledger": "the roster of an epoch",
     "coordinator board/hosting.py until_next_roster": "the board outlives each roster, and delivers the upgrade",
-    "coordinator ceremonies/learning.py _is_stated": "the roster of an epoch",
+    "coordinator admin/ceremonies/learning.py _is_stated": "the roster of an epoch",
     "coordinator rebuilding/checks.py _check_epoch": "the roster of an epoch",
     "coordinator rebuilding/checks.py check_signatures": "compares two ids, if it has one",
-    "gpu_worker coordinator/rosters.py _require_same_cluster": "compares two ids, if it has one",
+    "gpu_worker cluster/rosters.py _require_same_cluster": "compares two ids, if it has one",
     "gpu_worker guest/folder.py make_folder": "compares two ids, if it has one",
 }
 
@@ -72,7 +72,8 @@ def test_no_module_outside_legacy_branches_on_its_cluster_id():
 @pytest.mark.parametrize("package", PACKAGES[:2])
 def test_a_part_that_differs_is_made_only_by_the_protocol(package):
     """Otherwise an older cluster would get today's."""
-    parts = import_module(f"{Path(package).name}.legacy.protocol").Protocol()
+    module = import_module(f"{Path(package).name}.legacy.protocol")
+    parts = getattr(module, f"{Path(package).parent.name.title()}Protocol")()
     made = re.compile(rf"(?<!class )\b({'|'.join(each.__name__ for each in parts if isinstance(each, type))})\(")
     ordinary = (path for path in (ROOT / package).rglob("*.py") if path.parent.name != "legacy")
     assert [path.name for path in ordinary if made.search(path.read_text())] == []

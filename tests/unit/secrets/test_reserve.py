@@ -21,9 +21,9 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 SCOPE = SlotScope("app", "alice", "rows", "research", "")
 TAKE_AND_CRASH = """
 import os, pathlib, sys
-from keyquorum.secrets.reserve import Stock
-from keyquorum_core.release.slots import Scope
-stock = Stock(pathlib.Path(sys.argv[1]), Scope("app", "alice", "rows", "research", ""), 1, bytes([1]) * 32)
+from keyquorum.secrets.reserve import SlotReserve
+from keyquorum_core.release.slots import SlotScope
+stock = SlotReserve(pathlib.Path(sys.argv[1]), SlotScope("app", "alice", "rows", "research", ""), 1, bytes([1]) * 32)
 sys.stdin.read()
 for _ in range(10):
     for ticket, _ in stock.take(2):

@@ -31,7 +31,7 @@ def state(node: CustodianNode, question: Question) -> LedgerStatement:
         roster=node.roster_digest,
         ledger_roster="" if changes.roster is None else changes.roster.digest,
         size=node.reader.read,
-        committed_size=changes.committed_size,
+        decided_size=changes.committed_size,
         time=int(node.clock()),
         decided_at=witness.decided_at,
         max_decision_age=node.config.max_decision_age,
