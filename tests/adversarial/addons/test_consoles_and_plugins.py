@@ -86,7 +86,7 @@ async def test_a_console_with_a_read_only_profile_ends_with_the_followed_roster(
     async with console_of(path, PASSPHRASE) as console:
         assert is_verified_as_active(1, await page(console, "keys"))
         for later, has_ended in ((50, False), (100, True)):
-            for module in ("console.caller", "cluster.profile"):
+            for module in ("addons.console.caller", "cluster.profile"):
                 monkeypatch.setattr(f"keyquorum.{module}.time", Mock(wraps=time, time=Mock(return_value=end + later)))
             assert ("the roster has expired" in (await page(console, "keys")).lower()) is has_ended
 
