@@ -48,7 +48,7 @@ DEFENCES = {
         "push, push another, continue, push",
     ),
     "a lost revocation stops a withheld list": (
-        "services", UNDONE, Rights._check_service, "view.has(cleared(*named))", "False", "withdraw, continue, sign"
+        "services", UNDONE, Rights._check_service, "view.has(cleared(*service_key))", "False", "withdraw, continue, sign"
     ),
     "only a refusal ends a refusal": (
         "approvals", UNDONE, retained.supersedes,
@@ -74,9 +74,7 @@ DEFENCES = {
         "revocations", HIDDEN, LedgerDocuments.update, "(*newest, *decided)", "newest",
         "revoke bob, continue, revoke alice, lift alice",
     ),
-    "statements name what is held back": (
-        "ciphers", FALSE, RetainedChanges._in_force, "if each is not None", "if False", ONCE
-    ),
+    "statements name what is held back": ("ciphers", FALSE, RetainedChanges._in_force, "if rival is not None", "if False", ONCE),
     # After a lost approval, its kept mark refuses too. So only a log that has lost none shows this defence.
     "the log's own refusal counts": (
         "approvals", FALSE, Approvers._in_force, "not view.value(", "0 and view.value(", "continue, refuse"

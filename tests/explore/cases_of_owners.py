@@ -20,14 +20,14 @@ DEFENCES = {
         27, ServiceValue.effect, "self.signer is not None", "False", "transfer forge_services"
     ),
     "an heir moves no grant": (
-        1669, DataSetValue._inherited, "else set()", "else set(before.grants)",
+        1669, DataSetValue._inherited, "else set()", "else set(previous.grants)",
         "forge_grants transfer remove forge_grants",
     ),
     "an entry must be true": (
         283, rights._check_listed_grant, "if ListedGrant", "if 0 and ListedGrant", "forge_grants transfer grant"
     ),
     "a revocation by name ends the ids": (
-        0, Withdrawal.effect, "listed is not None", "False", "create revoke_name forge_services"
+        0, Withdrawal.effect, "listing is not None", "False", "create revoke_name forge_services"
     ),
     "also under inherited identities": (
         0, ServiceListing.end_services, "(*inherited, own)", "(own,)", "create transfer revoke_name"
@@ -54,7 +54,8 @@ DEFENCES = {
         14, rights._require_unused, "view.has(withdrawal)", "False", "grant rejoin remove_earlier transfer"
     ),
     "also if a third owner inherits from both": (
-        56, Names.rivals, "signer.fingerprint not in other", "holder.fingerprint in list(own)[1:]",
+        56, Names.rivals, "signer.fingerprint not in holder_arrivals",
+        "holder.fingerprint in list(signer_arrivals)[1:]",
         "create rejoin create update transfer transfer",
     ),
     "an heir revokes in each chain": (

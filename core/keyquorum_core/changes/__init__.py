@@ -1,21 +1,25 @@
-"""The ledger decides what is in force (docs/spec/changes.md).
+"""The rules by which the ledger determines what is in force (docs/spec/changes.md).
 
-- ``topics``: what a change is about
-- ``state``: what a rule may know of the ledger, and what a valid change does
-- ``rules``: whether a change is valid or void
+The ledger is a transparency log. A *change* is a signed document in it that sets the value of one *topic*, such as the
+roster or a data set's grants. It can also set *derived entries*, which are values of other topics. Whether a change is
+valid depends only on the entries before it, so all honest custodians compute the same state.
+
+- ``topics``: the keys of that state
+- ``state``: what a rule may read, and the effect of a valid change
+- ``rules``: whether a change is valid or rejected
 - ``owner_value``: what all changes of owners have in common
 - ``owners``: the changes that owners sign
-- ``approvals``: how people ask for the approval of a release, and give it
+- ``approvals``: how people request the approval of a release, and give it
 - ``delegations``: who may act for an owner
-- ``epochs``: the changes about keys: certificates and erasures
-- ``cancellations``: how a ceremony is cancelled for good
-- ``handover``: how a custodian's renewed keys take the place of its old ones
-- ``derived_entries``: which owners the operators have revoked, and which names they gave again
-- ``operators_lists``: the rules for the lists that set those marks
+- ``epochs``: the certificates and erasures of epochs (key versions)
+- ``cancellations``: how a ceremony is cancelled permanently
+- ``handover``: how a custodian's renewed keys replace its old keys
+- ``derived_entries``: which owners the operators have revoked, and which names they have reassigned
+- ``operators_lists``: the rules for the lists that set those entries
 - ``waiting``: changes that take effect only after a waiting period
-- ``transfers``: how an owner's name passes to an heir
-- ``commit_declarations``: a custodian's word that a roster is decided
+- ``transfers``: how an owner's name passes to a new owner
+- ``commit_declarations``: a custodian's signed declaration that a roster is committed
 - ``statement``: what a custodian signs about its state
 - ``agreement``: what follows from the statements of several custodians
-- ``real_epochs``: whether an epoch's certificate is real
+- ``real_epochs``: whether an epoch's certificate is authentic
 """

@@ -1,6 +1,7 @@
-"""What follows from the statements of several custodians: the value of a topic, and what became of a change.
+"""Derives the value of a topic, and the outcome of a change, from the signed statements of several custodians.
 
-Every quorum has an honest member. So what a quorum states is true, and at most ``max_decision_age`` old.
+Every quorum contains an honest custodian. So a fact that a whole quorum states is true, and is at most
+``max_decision_age`` old.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ UNDECIDED = "it waits until the change is committed"
 
 
 class ChangeOutcome(StrEnum):
-    """The four ways in which a change ends for its signer."""
+    """The four outcomes that the signer of a change can observe."""
 
     IN_FORCE = "in force"
     DECIDED = "decided"
@@ -48,14 +49,14 @@ class Confirmation:
 
 @dataclass(frozen=True, slots=True)
 class StatedChange:
-    """A topic's change, and what it means. Both are empty if the topic has none."""
+    """The digest of a topic's change, and its value as stored text. Both are empty if the topic has no change."""
 
     digest: str
     means: str
 
 
 class LedgerStatements:
-    """The valid answers to one question. ``envelopes`` and ``problems`` are what the coordinator passed on."""
+    """The valid answers to one question. ``envelopes`` and ``problems`` are unverified input from the coordinator."""
 
     def __init__(
         self, roster: Roster, question: Question, envelopes: Mapping[str, bytes], problems: Mapping[str, str]
@@ -65,48 +66,52 @@ class LedgerStatements:
         self._previous_roster = roster.previous
         self.valid: dict[str, LedgerStatement] = {}
         self.problems: dict[str, str] = {}
-        """Why each other custodian has no valid statement. Only for display."""
+        """The reason why each other custodian has no valid statement. Use it only for display."""
         self._others: dict[str, LedgerStatement] = {}
         for custodian in roster.custodians:
             if custodian.id not in envelopes:
                 self.problems[custodian.id] = problems.get(custodian.id, "")[:300] or "no statement"
                 continue
             try:
-                found = LedgerStatement.verify(envelopes[custodian.id], custodian.identity)
-                _require_fresh(found, roster, question)
-                self._others[custodian.id] = found
-                _require_answer(found, self._roster, question)
+                statement = LedgerStatement.verify(envelopes[custodian.id], custodian.identity)
+                _require_fresh(statement, roster, question)
+                self._others[custodian.id] = statement
+                _require_answer(statement, self._roster, question)
             except KeyquorumError as error:
                 self.problems[custodian.id] = error.message
             else:
-                self.valid[custodian.id] = found
-        self.current = {name: each for name, each in self.valid.items() if each.current}
-        self.under_any_roster = {name: each for name, each in self._others.items() if each.current}
-        """Also has custodians that use another roster, or answer another question. Only for facts that they name
-        themselves, and that stay true."""
+                self.valid[custodian.id] = statement
+        self.current = {name: statement for name, statement in self.valid.items() if statement.current}
+        self.under_any_roster = {name: statement for name, statement in self._others.items() if statement.current}
+        """Unlike ``current``, this includes custodians that use another roster or answer another question.
+
+        Use it only for facts that the statement itself identifies, and that stay true.
+        """
         for name in self.valid.keys() - self.current.keys():
             self.problems[name] = "too few others have cosigned its view of the ledger"
 
     @property
     def roster(self) -> str:
-        """The digest of the roster whose keys have signed them."""
+        """The digest of the roster whose custodians have signed the statements."""
         return self._roster
 
     def other_roster(self) -> str:
-        """The digest of another roster that a quorum uses or has read in the ledger. Empty if there is none."""
-        for digest in sorted({each.roster for each in self._others.values()} - {self._roster}):
-            names = [name for name, each in self._others.items() if each.current and _knows(each, digest)]
+        """Return the digest of another roster that a quorum uses or has read in the ledger, or an empty string."""
+        for digest in sorted({statement.roster for statement in self._others.values()} - {self._roster}):
+            names = [
+                name for name, statement in self._others.items() if statement.current and _knows(statement, digest)
+            ]
             if self._quorum.is_qualified(names):
                 return digest
         return ""
 
     def agreed(self, what: str, value: Callable[[LedgerStatement], T]) -> T:
-        """The one value that the current statements of a quorum have. Raises ``NO_QUORUM``."""
+        """Return the value on which the current statements of a quorum agree. Raises ``NO_QUORUM``."""
         stating: dict[T, list[str]] = defaultdict(list)
-        for name, each in self.current.items():
-            stating[value(each)].append(name)
-        found = [each for each, names in stating.items() if self._quorum.is_qualified(names)]
-        if len(found) != 1:
+        for name, statement in self.current.items():
+            stating[value(statement)].append(name)
+        agreed_values = [candidate for candidate, names in stating.items() if self._quorum.is_qualified(names)]
+        if len(agreed_values) != 1:
             raise UnavailableError(
                 Reason.NO_QUORUM,
                 f"no quorum of custodians agrees on {what}",
@@ -115,10 +120,10 @@ class LedgerStatements:
                 next_step=self._next_step(),
                 details=self.problems,
             )
-        return found[0]
+        return agreed_values[0]
 
     def _next_step(self) -> str:
-        """What helps if no quorum agrees."""
+        """Return the advice for a caller whose question no quorum has answered alike."""
         if self._quorum.is_qualified(self.current):
             return "Try again in a moment: a change may be on its way. If this repeats, tell the operators."
         other = self.other_roster()
@@ -131,24 +136,26 @@ class LedgerStatements:
         return "Try again. `keyquorum status` shows which custodians are missing."
 
     def newest(self, topic: Topic) -> StatedChange:
-        """The change that the next one must replace. Raises ``NO_QUORUM``."""
+        """Return the topic's newest change, which the next change must replace. Raises ``NO_QUORUM``."""
         tag = topic.tag
         return self.agreed(
-            _words(topic), lambda each: StatedChange(each.topic(tag).newest, each.topic(tag).newest_means)
+            _words(topic),
+            lambda statement: StatedChange(statement.topic(tag).newest, statement.topic(tag).newest_means),
         )
 
     def decided(self, topic: Topic) -> StatedChange:
-        """The newest change that no fork can undo. Raises ``NO_QUORUM``."""
+        """Return the topic's newest committed change, which no fork can undo. Raises ``NO_QUORUM``."""
         tag = topic.tag
         return self.agreed(
-            _words(topic), lambda each: StatedChange(each.topic(tag).decided, each.topic(tag).decided_means)
+            _words(topic),
+            lambda statement: StatedChange(statement.topic(tag).decided, statement.topic(tag).decided_means),
         )
 
     def latest(self, topic: Topic) -> StatedChange:
-        """As :meth:`newest`, but also a change that a continuation has left out. Raises ``NO_QUORUM``."""
+        """Like :meth:`newest`, but prefer a retained change that a successor ledger lacks. Raises ``NO_QUORUM``."""
 
-        def used(each: LedgerStatement) -> StatedChange:
-            state = each.topic(topic.tag)
+        def used(statement: LedgerStatement) -> StatedChange:
+            state = statement.topic(topic.tag)
             return (
                 StatedChange(state.kept, state.kept_means)
                 if state.kept
@@ -158,140 +165,162 @@ class LedgerStatements:
         return self.agreed(_words(topic), used)
 
     def may_be_upgraded(self) -> bool:
-        """For a question about ``ROSTER`` and ``UPGRADED``. Raises ``NO_QUORUM``."""
-        # The coordinator could keep the first roster with an oldest release out of the ledger, and so its mark.
+        """Return whether the cluster may have begun without a minimum cluster version.
+
+        The question must include the topics ``ROSTER`` and ``UPGRADED``. Raises ``NO_QUORUM``.
+        """
+        # The coordinator could withhold the first roster with a minimum cluster version, which sets ``UPGRADED``.
         return self.agreed(
             "how the cluster began",
-            lambda each: bool(each.topic(UPGRADED.tag).newest) or not each.topic(ROSTER.tag).newest,
+            lambda statement: bool(statement.topic(UPGRADED.tag).newest) or not statement.topic(ROSTER.tag).newest,
         )
 
     def is_left_out(self, topic: Topic) -> bool:
-        """Whether a custodian keeps a change of this topic that the ledger lacks, and no quorum denies that."""
-        others = [name for name, each in self.current.items() if not each.topic(topic.tag).kept]
+        """Return whether a custodian retains a change of this topic that the ledger lacks, and no quorum denies
+        that."""
+        others = [name for name, statement in self.current.items() if not statement.topic(topic.tag).kept]
         return len(others) < len(self.current) and not self._quorum.is_qualified(others)
 
     def fingerprint_of(self, name: str) -> str:
-        """The identity of ``name``, the question's ``owner``. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
-        if found := self.agreed(f"the identity of {name}", lambda each: each.owner_fingerprint):
-            return found
+        """Return the fingerprint of ``name``, which must be the question's ``owner``.
+
+        Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``.
+        """
+        if fingerprint := self.agreed(f"the identity of {name}", lambda statement: statement.owner_fingerprint):
+            return fingerprint
         knowing: dict[str, list[str]] = defaultdict(list)
         for custodian, statement in self.current.items():
-            for each in statement.owners:
-                knowing[each].append(custodian)
+            for owner in statement.owners:
+                knowing[owner].append(custodian)
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
             f"the cluster has no owner {name}",
-            expected=", ".join(sorted(each for each, names in knowing.items() if self._quorum.is_qualified(names))),
+            expected=", ".join(sorted(owner for owner, names in knowing.items() if self._quorum.is_qualified(names))),
             actual=name,
             next_step="Correct the name, or ask the operators to add this owner.",
         )
 
     def reached(self, value: Callable[[LedgerStatement], int]) -> int:
-        """The highest number that the current statements of a quorum reach, so that no liar can raise it. Or 0."""
-        return self._quorum.reached({name: value(each) for name, each in self.current.items()})
+        """Return the highest number that the current statements of a quorum reach, or 0. A malicious custodian cannot
+        raise it.
+        """
+        return self._quorum.reached({name: value(statement) for name, statement in self.current.items()})
 
     def lost_before(self) -> int:
-        """When the cluster was restored with missing history, or 0. The question must have the topic ``LOSS``."""
+        """Return when the cluster was restored with missing history, or 0. The question must have the topic
+        ``LOSS``."""
         return self.reached(lambda statement: read_loss(statement.topic(LOSS.tag)))
 
     def confirmation(self, digest: str, *, restricts: bool = False, last_moment: int = 0) -> Confirmation:
-        """What became of a change in the question. One that only ``restricts`` applies before it is decided."""
-        missing = self._missing(lambda each: _why_not(each, digest, restricts=restricts))
-        applied = self._stated(lambda each: _has(each, digest))
+        """Return the outcome of a change in the question.
+
+        A change that only ``restricts`` applies before it is committed.
+        """
+        missing = self._missing(lambda statement: _why_not(statement, digest, restricts=restricts))
+        applied = self._stated(lambda statement: _has(statement, digest))
         if not missing:
             return Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
-        if self._stated(lambda each: digest in each.decided):
+        if self._stated(lambda statement: digest in statement.decided):
             return self._decided(missing)
-        if last_moment and self._stated(lambda each: each.decided_time > last_moment and digest not in each.applied):
+        if last_moment and self._stated(
+            lambda statement: statement.decided_time > last_moment and digest not in statement.applied
+        ):
             return Confirmation(ChangeOutcome.FAILED, missing)
         return Confirmation(ChangeOutcome.UNKNOWN, missing, applied)
 
     def confirmation_as_newest(self, digest: str, *, restricts: bool = False) -> Confirmation:
-        """As :meth:`confirmation`, for a change that holds a topic's whole value. The question must have its topic."""
-        found = self.confirmation(digest, restricts=restricts)
+        """Like :meth:`confirmation`, for a change that sets a topic's whole value.
+
+        The question must include that topic.
+        """
+        confirmation = self.confirmation(digest, restricts=restricts)
         # A change stays in the ledger when a later one undoes it.
-        later = [name for name, each in self.valid.items() if _is_replaced(each, digest)]
+        later = [name for name, statement in self.valid.items() if _is_replaced(statement, digest)]
         if not later:
-            return found
+            return confirmation
         return Confirmation(
-            ChangeOutcome.UNKNOWN, {**found.missing, **dict.fromkeys(later, "a later change has replaced it")}
+            ChangeOutcome.UNKNOWN, {**confirmation.missing, **dict.fromkeys(later, "a later change has replaced it")}
         )
 
     def absence(self, topic: Topic) -> Confirmation:
-        """As :meth:`confirmation_as_newest`, for the fact that a topic in the question has no change."""
-        missing = self._missing(lambda each: _why_not_absent(each, topic))
+        """Like :meth:`confirmation_as_newest`, but confirm that a topic in the question has no change."""
+        missing = self._missing(lambda statement: _why_not_absent(statement, topic))
         if not missing:
             return Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
-        if any(each.topic(topic.tag).newest for each in self.valid.values()) or not self._stated(lambda _: True):
+        if any(statement.topic(topic.tag).newest for statement in self.valid.values()) or not self._stated(
+            lambda _: True
+        ):
             return Confirmation(ChangeOutcome.UNKNOWN, missing)
         return self._decided(missing)
 
     def _missing(self, why_not: Callable[[LedgerStatement], str]) -> dict[str, str]:
         missing = {name: why for name, why in self.problems.items() if name not in self.valid}
-        for name, each in self.valid.items():
-            if why := why_not(each):
+        for name, statement in self.valid.items():
+            if why := why_not(statement):
                 missing[name] = why
             # The custodians of another roster were not asked.
-            elif each.ledger_roster != self._roster:
+            elif statement.ledger_roster != self._roster:
                 missing[name] = "the newest roster in its ledger is not yours"
-            # They were not asked either, and could go on serving in another history.
-            elif each.leaving:
+            # The departing custodians were not asked either, and could go on serving in another history.
+            elif statement.leaving:
                 missing[name] = "the roster that removes or replaces a custodian is not committed yet"
-            # It cannot tell the real log from a false one, so a continuation could make it forget the change.
-            elif not each.decided_at and not each.decided_size:
+            # This custodian cannot tell the real log from a false one, so a successor ledger could make it forget the
+            # change.
+            elif not statement.decided_at and not statement.committed_size:
                 missing[name] = "it waits for its first decision in this ledger"
         return missing
 
     def _decided(self, missing: Mapping[str, str]) -> Confirmation:
-        # A custodian that has not read it gets no new vouchers. A liar can only make this date later.
-        by = max(each.time + each.max_decision_age for each in self.current.values())
-        # It can only make this one earlier, but not 0: that means no date, and so no warning.
-        as_of = max(1, min(each.decided_at for each in self.current.values()))
-        return Confirmation(ChangeOutcome.DECIDED, missing, applied=True, everywhere_by=by, as_of=as_of)
+        # A custodian that has not read the change gets no new cosignatures for its view. A malicious custodian can only
+        # make this date later.
+        everywhere_by = max(statement.time + statement.max_decision_age for statement in self.current.values())
+        # A malicious custodian can only make this date earlier. It must not reach 0, which would suppress the warning.
+        as_of = max(1, min(statement.decided_at for statement in self.current.values()))
+        return Confirmation(ChangeOutcome.DECIDED, missing, applied=True, everywhere_by=everywhere_by, as_of=as_of)
 
     def _stated(self, holds: Callable[[LedgerStatement], bool]) -> bool:
-        return self._quorum.is_qualified([name for name, each in self.current.items() if holds(each)])
+        return self._quorum.is_qualified([name for name, statement in self.current.items() if holds(statement)])
 
 
 def _has(statement: LedgerStatement, digest: str) -> bool:
-    # A fork can still undo an undecided change that the custodian holds back.
+    # A fork can still undo a pending change that the custodian holds back.
     return digest in statement.applied and (digest in statement.decided or digest not in statement.held_back)
 
 
 def _is_replaced(statement: LedgerStatement, digest: str) -> bool:
-    return digest in statement.applied and all(each.newest != digest for each in statement.topics)
+    return digest in statement.applied and all(state.newest != digest for state in statement.topics)
 
 
 def _knows(statement: LedgerStatement, roster: str) -> bool:
     if roster == statement.roster:
         return True
-    # Other changes are held back too, and a liar could name one of them as its roster.
+    # Other changes are held back too, and a malicious custodian could name one of them as its roster.
     return roster == statement.ledger_roster and roster in statement.held_back
 
 
-def _require_fresh(found: LedgerStatement, roster: Roster, question: Question) -> None:
+def _require_fresh(statement: LedgerStatement, roster: Roster, question: Question) -> None:
     # The custodian's key may also be in use in another cluster.
-    if found.cluster_id != roster.cluster_id:
+    if statement.cluster_id != roster.cluster_id:
         raise RefusedError(Reason.ROSTER, "its statement is for another cluster")
     # The coordinator could replay an older answer.
-    if found.nonce != question.nonce:
+    if statement.nonce != question.nonce:
         raise RefusedError(Reason.STALE, "its statement answers an earlier question")
 
 
-def _require_answer(found: LedgerStatement, roster: str, question: Question) -> None:
+def _require_answer(statement: LedgerStatement, roster: str, question: Question) -> None:
     # A quorum of one roster need not have an honest member in common with the voters of another.
-    if not _knows(found, roster):
+    if not _knows(statement, roster):
         raise RefusedError(Reason.ROSTER, "it uses another roster")
     # The coordinator could ask about something else, so that silence looks like an answer.
-    if (tuple(each.tag for each in found.topics), found.asked, found.subject, found.owner) != (
+    if (tuple(state.tag for state in statement.topics), statement.asked, statement.subject, statement.owner) != (
         question.topics,
         question.changes,
         question.subject,
         question.owner,
     ):
         raise RefusedError(Reason.STALE, "its statement answers another question")
-    # The coordinator could keep a custodian from changes that the caller has already seen decided.
-    if found.knows != question.history:
+    # The coordinator could hide from a custodian changes that the caller already knows to be committed.
+    if statement.knows != question.history:
         raise RefusedError(Reason.LEDGER_ROLLBACK, "it lacks changes that were committed earlier")
 
 
@@ -309,7 +338,7 @@ def _why_not_absent(statement: LedgerStatement, topic: Topic) -> str:
     state = statement.topic(topic.tag)
     if state.newest:
         return "it knows a change"
-    # The coordinator could leave a topic's first change out of a continuation, and enter it after this answer.
+    # The coordinator could leave a topic's first change out of a successor ledger, and enter it after this answer.
     return "it keeps a change that the ledger has lost" if state.kept else ""
 
 

@@ -1,4 +1,8 @@
-"""The changes with which a person asks for approvals, and others give or refuse them (docs/spec/approval.md)."""
+"""The changes with which a person requests approvals, and others give or refuse them (docs/spec/approval.md).
+
+Only a person's newest approval of a scope counts. A refusal is final: it needs no predecessor, never expires, and
+prevents any later approval of the same request by that person.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +24,15 @@ MAX_DOCUMENT: Final = 512 << 10
 """The largest manifest or key request that a request for approvals can show, in bytes."""
 APPROVED: Final = "approved"
 REFUSED: Final = "refused: "
-"""A decision means :data:`APPROVED`, or this text with the reason after it."""
+"""The value of a decision is :data:`APPROVED`, or this prefix followed by the reason."""
 REPLACED: Final = "replaced: "
-"""An approval means this, and the digest of another request, once its signer has approved that one for the scope."""
+"""An approval gets this value, followed by another request's digest, when its signer approves that request for the same
+scope.
+"""
 
 
 class Vote(NamedTuple):
-    """One person's decision about a request. Both members are unset before there is one, and once it is replaced."""
+    """One person's decision about a request. Both fields are unset before the decision, and after it is replaced."""
 
     is_approved: bool = False
     refusal: str = ""
@@ -40,40 +46,44 @@ class Vote(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """Who wants a release: ``identity`` signs for ``owner``. ``delegate`` is its own name, or empty for the owner."""
+    """The party that wants a release.
+
+    ``identity`` signs for ``owner``. ``delegate`` is the signer's own name, or is empty if the owner signs.
+    """
 
     owner: str
     delegate: str
     identity: PublicIdentity
 
     def for_document(self, payload_sha256: str) -> str:
-        """The scope of an approval for one manifest or key request."""
+        """Return the scope of an approval for one manifest or key request."""
         return self._scope(payload_sha256, "", "")
 
     def for_period(self, key_id: str, classification: str) -> str:
-        """The scope of an approval for all releases to this asker with this key and classification."""
+        """Return the scope of an approval for all releases to this asker with this key and classification."""
         return self._scope("", key_id, classification)
 
     def _scope(self, *what: str) -> str:
         parts = self.owner, self.delegate, self.identity.fingerprint, *what
-        return H("keyquorum/v1/approval-scope", *(each.encode() for each in parts)).hex()
+        return H("keyquorum/v1/approval-scope", *(part.encode() for part in parts)).hex()
 
 
 def approved(approver: PublicIdentity, scope: str) -> Topic:
-    """The mark of this person's newest approval for a scope."""
+    """Return the derived entry of this person's newest approval for a scope."""
     return Topic("approved", scope, approver)
 
 
 def decision(request: str, approver_sha256: str) -> Topic[Vote]:
-    """One person's decision about the request with this digest."""
+    """Return the topic of one person's decision about the request with this digest."""
     return Topic(Approval.KIND, f"{request}/{approver_sha256}", parse=Vote.parse)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApprovalRequest(OwnerValue):
-    """Asks the people in ``to``. It has either the payload of one manifest or key request, or a key and classification.
+    """A request for the approval of the people in ``to``. It grants no rights.
 
-    It gives no rights. ``identity`` is that of the delegate, if one asks.
+    It contains either the payload of one manifest or key request, or a key and a classification. If a delegate asks,
+    ``identity`` is the delegate's.
     """
 
     KIND: ClassVar[str] = "approval-request"
@@ -88,8 +98,8 @@ class ApprovalRequest(OwnerValue):
 
     def __post_init__(self) -> None:
         OwnerValue.__post_init__(self)
-        for each in (self.key_id, self.classification):
-            if bool(each) == bool(self.document):
+        for selector in (self.key_id, self.classification):
+            if bool(selector) == bool(self.document):
                 raise MalformedError(
                     Reason.MALFORMED, "a request for approvals needs a document, or else a key and a classification"
                 )
@@ -104,8 +114,10 @@ class ApprovalRequest(OwnerValue):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Approval(OwnerValue):
-    """A person's decision about a request, whose scope, reason and end it repeats. With ``refusal``, it approves
-    nothing, and ends this person's approval of that request for good."""
+    """A person's decision about a request, whose scope, reason and expiry it repeats.
+
+    With ``refusal``, it approves nothing, and permanently withdraws this person's approval of that request.
+    """
 
     KIND: ClassVar[str] = "approval"
 
@@ -131,12 +143,14 @@ class Approval(OwnerValue):
         # The coordinator could hold an approval back, and enter it after its signer has taken it back.
         if value_of_topic(self.topic, state).refusal:
             raise RefusedError(Reason.REVOKED, "its signer has refused this request")
-        last, marks = state.newest(self.follows), {self.follows: ""}
-        # It could also enter it after a later approval, and so undo that one's earlier end, or its refusal.
-        require_predecessor(change, last)
+        predecessor = state.newest(self.follows)
+        derived = {self.follows: ""}
+        # The coordinator could also enter it after a later approval, and so undo the earlier expiry or the refusal of
+        # that approval.
+        require_predecessor(change, predecessor)
         require_in_time(change, state)
-        earlier = None if last is None else Approval.of(last.content)
+        earlier = None if predecessor is None else Approval.of(predecessor.content)
         # Custodians count only the newest approval of a scope. The earlier one must not look as if it counted.
         if earlier is not None and earlier.request != self.request and value_of_topic(earlier.topic, state).is_approved:
-            marks[earlier.topic] = REPLACED + self.request
-        return Effect(self.topic, change.digest, APPROVED, marks)
+            derived[earlier.topic] = REPLACED + self.request
+        return Effect(self.topic, change.digest, APPROVED, derived)

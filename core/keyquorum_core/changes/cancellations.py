@@ -1,7 +1,7 @@
-"""How a ceremony is cancelled for good.
+"""The change that cancels a ceremony permanently.
 
 A coordinator that has all signatures on a certificate or an erasure can enter it at any later time, because it chooses
-the ledger's time. So a cancellation is a change too. Whichever of the two comes first in the ledger counts.
+the ledger's time. So a cancellation is a change too. Whichever of the two comes first in the ledger takes effect.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ KIND: Final = "cancellation"
 CANCELLED: Final = "cancelled"
 COMPLETED: Final = "completed"
 _MAX_ENVELOPE: Final = 16 << 10
-"""It needs only one signature."""
+"""The limit is small because a cancellation needs only one signature."""
 
 
 class CeremonyEnding(StrEnum):
@@ -35,12 +35,14 @@ class CeremonyEnding(StrEnum):
 
 
 def ceremony_topic(ceremony_id: str) -> Topic[CeremonyEnding]:
-    """Means ``cancelled`` after an operator's cancellation, and ``completed`` after the ceremony's outcome."""
+    """Return the topic whose value is ``cancelled`` after an operator's cancellation, or ``completed`` after the
+    outcome.
+    """
     return Topic(KIND, ceremony_id, parse=CeremonyEnding)
 
 
 def consent_topic(ceremony_id: str) -> Topic[CeremonyEnding]:
-    """Means ``cancelled`` after a custodian has taken back its consent to an erasure."""
+    """Return the topic whose value is ``cancelled`` after a custodian has withdrawn its consent to an erasure."""
     return Topic(KIND, f"{ceremony_id}/consent", parse=CeremonyEnding)
 
 
@@ -60,33 +62,35 @@ class Cancellation:
 
     @staticmethod
     def read(change: Bulletin) -> Cancellation:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
+        """Parse the body without verifying its signatures. Raises :class:`MalformedError`."""
         return read_members(Cancellation, Fields(dict(change.body), KIND))
 
     def sign(self, signer: Identity, roster: Roster, now: int) -> bytes:
-        """A DSSE envelope."""
+        """Return the signed change as a DSSE envelope."""
         change = Bulletin(roster.cluster, KIND, 1, now, now + 1, write_members(self), cluster_id=roster.cluster_id)
         return sign_bulletin(change, [signer])
 
 
 def open_cancellation(content: bytes, roster: Roster) -> tuple[Bulletin, Cancellation]:
-    """Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    """Verify the signature of a cancellation. Raises :class:`MalformedError` and ``SIGNATURE…``."""
     if len(content) > _MAX_ENVELOPE:
         raise MalformedError(Reason.TOO_LARGE, "the cancellation is too large", expected=f"{_MAX_ENVELOPE} bytes")
-    found = Cancellation.read(peek_bulletin(content))
+    cancellation = Cancellation.read(peek_bulletin(content))
     # One corrupt custodian must not be able to stop a rotation, and so keep stolen seeds in use.
-    custodians = {each.id: each.identity for each in roster.custodians}
-    signers = custodians if found.consent else roster.operator_identities()
-    return verify_bulletin(content, KIND, signers, 1, cluster=roster.cluster), found
+    custodians = {custodian.id: custodian.identity for custodian in roster.custodians}
+    signers = custodians if cancellation.consent else roster.operator_identities()
+    return verify_bulletin(content, KIND, signers, 1, cluster=roster.cluster), cancellation
 
 
 def judge_cancellation(content: bytes, state: LedgerState) -> Effect:
-    """The rule for cancellations."""
-    change, found = open_cancellation(content, roster_in_force(state))
+    """A cancellation is valid if an authorised party has signed it, and the ceremony has not completed."""
+    change, cancellation = open_cancellation(content, roster_in_force(state))
     # Custodians may have erased the epoch already.
-    if value_of_topic(ceremony_topic(found.ceremony_id), state) is CeremonyEnding.COMPLETED:
-        raise StateError(Reason.STATE, f"ceremony {found.ceremony_id} can no longer be cancelled", actual=COMPLETED)
-    return Effect(found.topic, change.digest, CANCELLED)
+    if value_of_topic(ceremony_topic(cancellation.ceremony_id), state) is CeremonyEnding.COMPLETED:
+        raise StateError(
+            Reason.STATE, f"ceremony {cancellation.ceremony_id} can no longer be cancelled", actual=COMPLETED
+        )
+    return Effect(cancellation.topic, change.digest, CANCELLED)
 
 
 def require_not_cancelled(ending: CeremonyEnding) -> None:

@@ -1,6 +1,6 @@
-"""The change with which a custodian says that a roster is decided (docs/spec/ledger.md, "New rosters").
+"""The change with which a custodian declares that a roster is committed (docs/spec/ledger.md, "New rosters").
 
-A newcomer cannot verify that by itself, once the voters of earlier rosters have left.
+A new custodian cannot verify the commit by itself once the voters of earlier rosters have left.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ KIND: Final = "decided"
 
 @dataclass(frozen=True, slots=True)
 class CommitDeclaration:
-    """The custodian with the fingerprint ``custodian`` takes ``history`` as decided, which ends with a roster."""
+    """The custodian with the fingerprint ``custodian`` declares that ``history``, which ends with a roster, is
+    committed.
+    """
 
     history: Sha256
     custodian: Sha256
@@ -35,16 +37,19 @@ class CommitDeclaration:
 
     @staticmethod
     def read(change: Bulletin) -> CommitDeclaration:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
+        """Parse the body without verifying its signatures. Raises :class:`MalformedError`."""
         return read_members(CommitDeclaration, Fields(dict(change.body), KIND))
 
     def sign(self, custodian: Identity, roster: Roster, now: int) -> bytes:
-        """A DSSE envelope."""
+        """Return the signed change as a DSSE envelope."""
         change = Bulletin(roster.cluster, KIND, 1, now, now + 1, write_members(self), cluster_id=roster.cluster_id)
         return sign_bulletin(change, [custodian])
 
 
 def judge_committed(content: bytes, state: LedgerState) -> Effect:
-    """The rule for these changes. Readers compare the history with their own."""
-    said = CommitDeclaration.read(peek_bulletin(content))
-    return Effect(said.topic, verify_signed_declaration(content, KIND, said.custodian, state).digest)
+    """A declaration is valid if that custodian of the newest roster has signed it.
+
+    Readers compare its history with their own.
+    """
+    declaration = CommitDeclaration.read(peek_bulletin(content))
+    return Effect(declaration.topic, verify_signed_declaration(content, KIND, declaration.custodian, state).digest)

@@ -1,4 +1,8 @@
-"""An owner's delegations: who may act for it, with what, and until when (docs/spec/delegations.md)."""
+"""An owner's delegations, which say who may act for it, on what, and until when (docs/spec/delegations.md).
+
+An owner signs all its delegations as one list. A delegation that is dropped from the list, or withdrawn, stays revoked
+even if it is listed again.
+"""
 
 from __future__ import annotations
 
@@ -47,16 +51,19 @@ _CLAIM: Final = replace(text(r"[A-Za-z0-9_.:/-]{1,128}"), words="names of claims
 _EVERYONE: Final = frozenset(
     {"*", "repo:*", "system:*", "system:serviceaccount:*", "spiffe:*", "spiffe:/*", "spiffe://*"}
 )
-"""Subjects that fit every workload of an issuer. Anyone can get a token of GitHub Actions."""
+"""These subjects match every workload of an issuer. Anyone can get a token from GitHub Actions."""
 
 
 def delegations_topic(owner: str, identity: PublicIdentity) -> Topic:
-    """An heir has a list for each name that it controls."""
+    """Return the topic of an owner's delegations. An identity has one list for each name that it controls."""
     return Topic(Delegations.KIND, owner, identity)
 
 
 class Term(NamedTuple):
-    """A delegation's id and end. With it, other owners can ask whether the delegation has ended, without the list."""
+    """A delegation's id and expiry.
+
+    Other owners use it to ask whether the delegation still applies, without reading the list.
+    """
 
     id: str = ""
     not_after: int = 0
@@ -71,19 +78,27 @@ class Term(NamedTuple):
 
 
 def delegated(owner: str, identity: PublicIdentity, digest: str) -> Topic[Term]:
-    """The mark of a delegate that the owner has listed at any time, under this name. It has the last delegation."""
+    """Return the derived entry of a delegate that the owner has ever listed under this name.
+
+    Its value is the latest delegation.
+    """
     return Topic("delegated", f"{owner}/{digest}", identity, parse=Term.parse)
 
 
 def undated(identity: PublicIdentity, delegation_id: str) -> Topic:
-    """The mark of a delegation that its owner listed in time, although the ledger's time was after its end."""
+    """Return the derived entry of a delegation that was signed before its expiry, but entered when the ledger's time
+    was past it.
+    """
     return Topic("undated", delegation_id, identity)
 
 
 def sealer(owner: str, identity: PublicIdentity, fingerprint: str) -> Topic:
-    """The mark of a person who was allowed to store data. It outlasts the delegation, so the data does too.
+    """Return the derived entry of a person who was allowed to store data. It outlasts the delegation, so the data stays
+    usable.
 
-    An heir has several names, and a member of one team must not seal for another."""
+    It includes the owner's name, because one identity can control several names, and a member of one team must not seal
+    data for another.
+    """
     return Topic("sealer", f"{owner}/{fingerprint}", identity)
 
 
@@ -101,7 +116,10 @@ class Delegation:
     fingerprint: Annotated[str, text("([0-9a-f]{64})?")] = ""
     issuer: Annotated[str, text(f"({PRINCIPAL.pattern})?")] = ""
     claims: Annotated[Mapping[str, str], table(_CLAIM, string(512), 16)] = field(default_factory=dict, hash=False)
-    """A value that ends in ``:*`` or ``/*`` fits all that begin in this way. A ``/`` in a name leads into an object."""
+    """A value that ends in ``:*`` or ``/*`` matches every value with that prefix.
+
+    A ``/`` in a name leads into an object.
+    """
     keys: Annotated[tuple[str, ...], texts(text(KEY_ID), 64)] = ()
     """The cluster's keys."""
     classifications: Annotated[tuple[str, ...], texts(text("[a-z0-9-]{1,32}"), 64)] = ()
@@ -124,7 +142,7 @@ class Delegation:
 
     @cached_property
     def id(self) -> str:
-        """32 hex digits. They cover every member."""
+        """The delegation's id: 32 hex digits of a hash over all its fields."""
         return hashlib.sha256(jcs.dumps(write_members(self))).hexdigest()[:32]
 
     @property
@@ -132,7 +150,7 @@ class Delegation:
         return Term(self.id, self.not_after)
 
     def digest(self, owner: PublicIdentity) -> str:
-        """The ``delegate_sha256`` in the leaves of its releases."""
+        """Return the ``delegate_sha256`` that identifies this delegate in the ledger entries of its releases."""
         return delegate_digest(owner, self.name, self.issuer, self.fingerprint)
 
     def require_delegate(self, delegate: Delegate, now: int) -> None:
@@ -152,17 +170,17 @@ class Delegation:
             )
 
     def require_claims(self, token: WebToken) -> None:
-        """``token`` is verified. Raises ``TOKEN``."""
+        """Check the claims of a token whose signature is already verified. Raises ``TOKEN``."""
         for name, wanted in self.claims.items():
-            found = token.claims
+            claim = token.claims
             for part in name.split("/"):
-                found = found.get(part) if isinstance(found, dict) else None
+                claim = claim.get(part) if isinstance(claim, dict) else None
             # The issuer also gives tokens to the workloads of other people.
-            if not _fits(wanted, found):
+            if not _fits(wanted, claim):
                 raise RefusedError(
                     Reason.TOKEN,
                     f"the token's claim {name} does not fit the delegation to {self.name}",
-                    actual=ascii(found)[:200],
+                    actual=ascii(claim)[:200],
                     next_step="Compare it with `keyquorum team show`.",
                 )
 
@@ -180,13 +198,13 @@ class Delegation:
         self._require_among("name", self.names, name)
 
     def require_data(self, header: DataSetHeader) -> None:
-        """All limits that apply to a data set."""
+        """Check all limits that apply to a data set."""
         self.require_key(header.key_id)
         self.require_classification(header.description.classification)
         self.require_name(header.description.name)
 
     def require_unlabelled(self, name: str) -> None:
-        """For a key that is the same under every classification."""
+        """Check the limits for a derived key, which is the same under every classification."""
         # The delegate could ask for the key of secret data, and call it public.
         if self.classifications and name not in self.names:
             raise self._refusal("limits classifications, so it must name each derived key", _listed(self.names), name)
@@ -216,7 +234,7 @@ class Delegations(OwnerValue):
 
     def __post_init__(self) -> None:
         OwnerValue.__post_init__(self)
-        names = [each.name for each in self.delegations]
+        names = [delegation.name for delegation in self.delegations]
         if names != sorted(set(names)):
             raise MalformedError(Reason.MALFORMED, "delegations: bad names", expected="sorted, each once")
 
@@ -226,48 +244,53 @@ class Delegations(OwnerValue):
 
     @property
     def ids(self) -> set[str]:
-        return {each.id for each in self.delegations}
+        return {delegation.id for delegation in self.delegations}
 
     def find(self, name: str) -> Delegation | None:
-        return next((each for each in self.delegations if each.name == name), None)
+        return next((delegation for delegation in self.delegations if delegation.name == name), None)
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         effect = OwnerValue.effect(self, change, state)
         terms = {
-            delegated(self.owner, self.identity, each.digest(self.identity)): each.term for each in self.delegations
+            delegated(self.owner, self.identity, delegation.digest(self.identity)): delegation.term
+            for delegation in self.delegations
         }
-        marks: dict[Topic, str] = {
+        derived: dict[Topic, str] = {
             topic: str(term) for topic, term in terms.items() if value_of_topic(topic, state) != term
         }
-        lasting = [
-            sealer(self.owner, self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions
+        permanent = [
+            sealer(self.owner, self.identity, delegation.fingerprint)
+            for delegation in self.delegations
+            if STORE in delegation.actions
         ]
-        # One false time in a leaf must not end the changes of all members for ever.
-        lasting += [
-            undated(self.identity, each.id)
-            for each in self.delegations
-            if STORE in each.actions and change.issued_at < each.not_after <= state.time
+        # One false time in a ledger entry must not permanently stop all members from making changes.
+        permanent += [
+            undated(self.identity, delegation.id)
+            for delegation in self.delegations
+            if STORE in delegation.actions and change.issued_at < delegation.not_after <= state.time
         ]
-        marks |= {each: "" for each in lasting if state.newest(each) is None}
-        return replace(effect, marks={**effect.marks, **marks})
+        derived |= {topic: "" for topic in permanent if state.newest(topic) is None}
+        return replace(effect, marks={**effect.marks, **derived})
 
 
 def in_ledger(state: LedgerState, owner: str, identity: PublicIdentity, name: str) -> Delegation:
-    """The delegation in the owner's newest list. Raises :class:`RefusedError` (``DELEGATION``)."""
+    """Return the delegation in the owner's newest list. Raises :class:`RefusedError` (``DELEGATION``)."""
     newest = state.newest(delegations_topic(owner, identity))
-    found = None if newest is None else Delegations.of(newest.content).find(name)
+    delegation = None if newest is None else Delegations.of(newest.content).find(name)
     # Anyone can name any owner, and a member who has left still has its keys.
-    if found is None:
+    if delegation is None:
         raise no_delegation(owner, name)
-    # A withdrawal ends a delegation that is still listed.
-    if state.newest(ended(identity, found.id)) is not None:
+    # A withdrawal revokes a delegation that is still listed.
+    if state.newest(ended(identity, delegation.id)) is not None:
         raise no_delegation(owner, name)
-    return found
+    return delegation
 
 
 def require_not_removed(state: LedgerState, owner: str, identity: PublicIdentity, person: Delegation) -> None:
-    """The operators' list of members still has the person whom this owner has listed. It says nothing about a name that
-    it never had. Raises :class:`RefusedError` (``UNKNOWN_OWNER``)."""
+    """Check that the operators have not removed the person whom this owner has listed.
+
+    A name that their list of members never contained passes. Raises :class:`RefusedError` (``UNKNOWN_OWNER``).
+    """
     # Release 0.3 lacks this rule, and all custodians must judge alike.
     if state.roster is None or not state.roster.is_at_least("0.4"):
         return
@@ -277,10 +300,10 @@ def require_not_removed(state: LedgerState, owner: str, identity: PublicIdentity
     # Someone who has left still has its keys.
     if f"owner {person.name}" not in peek_bulletin(members.content).body:
         raise RefusedError(Reason.UNKNOWN_OWNER, f"the operators have removed {person.name}")
-    passed_on = state.newest(renamed(person.name))
-    listed = state.newest(delegated(owner, identity, person.digest(identity)))
+    reassignment = state.newest(renamed(person.name))
+    listing = state.newest(delegated(owner, identity, person.digest(identity)))
     # A list of members has no identities. The delegation is for whoever had the name when it was listed.
-    if passed_on is not None and (listed is None or listed.index < passed_on.index):
+    if reassignment is not None and (listing is None or listing.index < reassignment.index):
         raise RefusedError(Reason.UNKNOWN_OWNER, f"{person.name} has joined again since {owner} listed that name")
 
 
@@ -309,10 +332,10 @@ def not_a_sealer(owner: str, data_set: str, signer: PublicIdentity) -> RefusedEr
     )
 
 
-def _fits(wanted: str, found: object) -> bool:
-    if not isinstance(found, str):
+def _fits(wanted: str, claim: object) -> bool:
+    if not isinstance(claim, str):
         return False
-    return found.startswith(wanted[:-1]) if wanted.endswith("*") else found == wanted
+    return claim.startswith(wanted[:-1]) if wanted.endswith("*") else claim == wanted
 
 
 def _listed(names: Iterable[str]) -> str:

@@ -1,4 +1,7 @@
-"""The marks that the operators' lists leave: what is revoked, and which owner's name has changed hands."""
+"""The entries that are derived from the operators' lists: what is revoked, and which names were reassigned.
+
+A change that needs a revoked owner's signature, or a revoked roster's authority, is rejected.
+"""
 
 from __future__ import annotations
 
@@ -19,26 +22,29 @@ class Standing(StrEnum):
 
 
 REVOKED_POLICIES: Final[Topic[str]] = Topic("revoked-policy", "all")
-"""The mark that means a digest of all revoked policy bundles. It means nothing if there are none."""
+"""The value of this derived entry is a digest of all revoked policy bundles. It is empty if there are none."""
 
 
 def revoked(fingerprint: str) -> Topic[Standing]:
-    """The mark of the last list that revoked this owner, or lifted its revocation."""
+    """Return the derived entry of the last list that revoked or reinstated this owner."""
     return Topic("revoked-owner", fingerprint, parse=Standing)
 
 
 def revoked_roster(digest: str) -> Topic[Standing]:
-    """The same for a roster."""
+    """Return the derived entry of the last list that revoked or reinstated this roster."""
     return Topic("revoked-roster", digest, parse=Standing)
 
 
 def first_named(name: str) -> Topic[str]:
-    """The mark that means the digest of the first request to join that got this owner's name."""
+    """Return the derived entry whose value is the digest of the first join request that got this name."""
     return Topic("named", name)
 
 
 def renamed(name: str) -> Topic[str]:
-    """The mark that means the digest of the request to which the name has passed last. That can be the first one."""
+    """Return the derived entry whose value is the digest of the join request to which the name was last reassigned.
+
+    The name can return to its first request.
+    """
     return Topic("renamed", name)
 
 

@@ -1,7 +1,8 @@
-"""The changes about keys: a new epoch, and an epoch's erasure.
+"""The changes that create an epoch (a version of a key) and that erase it.
 
-A key's epochs are one topic, whose changes are the certificates themselves. Owners' data notices and the erasure of one
-epoch share another topic, so the ledger puts them in one order. Rules: docs/spec/ceremony.md, "The ledger".
+A key's epochs form one topic, whose changes are the certificates themselves. Each certificate must name the one before
+it. An erasure needs the signatures of all custodians. It shares a topic with the owners' data notices for that epoch,
+so the ledger puts them in one order. See docs/spec/ceremony.md, "The ledger".
 """
 
 from __future__ import annotations
@@ -56,9 +57,12 @@ EPOCH: Final = "epoch"
 """The kind of the topic with one epoch's notices and its erasure."""
 ERASURE: Final = "erasure"
 ERASED: Final = "erased"
-"""What an erasure means in statements."""
+"""The value of an erasure in statements."""
 CATALOGUE: Final = Topic("catalogue", "epochs")
-"""The mark whose history names all epochs: a certificate means ``KEY/EPOCH`` there, an erasure ``KEY/EPOCH erased``."""
+"""The history of this derived entry lists all epochs.
+
+A certificate sets ``KEY/EPOCH``, and an erasure ``KEY/EPOCH erased``.
+"""
 
 
 def key_topic(key_id: str) -> Topic[EpochRange]:
@@ -66,7 +70,7 @@ def key_topic(key_id: str) -> Topic[EpochRange]:
 
 
 def epoch_topic(key_id: str, epoch: int) -> Topic[bool]:
-    """Its value is whether the epoch is erased."""
+    """Return the topic whose value says whether the epoch is erased."""
     return Topic(EPOCH, f"{key_id}/{epoch}", parse=lambda text: text == ERASED)
 
 
@@ -75,8 +79,11 @@ def epoch_topic(key_id: str, epoch: int) -> Topic[bool]:
 
 @dataclass(frozen=True, slots=True)
 class EpochRange:
-    """What a certificate means in statements: the numbers of the key's ``first`` epoch in the ledger, and of this one.
-    Epochs below ``first`` were made before the ledger decided. Both are 0 for a key without a certificate there."""
+    """The value of a certificate: the numbers of the key's ``first`` epoch in the ledger, and of this epoch.
+
+    Epochs below ``first`` were created before the ledger recorded certificates. Both numbers are 0 for a key that has
+    no certificate in the ledger.
+    """
 
     first: int = 0
     last: int = 0
@@ -85,13 +92,13 @@ class EpochRange:
         return f"{self.first}-{self.last}"
 
     @staticmethod
-    def parse(means: str) -> EpochRange:
+    def parse(text: str) -> EpochRange:
         """Reads what a rule wrote, or what a quorum states."""
-        return EpochRange(*map(int, means.split("-"))) if means else EpochRange()
+        return EpochRange(*map(int, text.split("-"))) if text else EpochRange()
 
 
 def name_certificate(content: bytes) -> tuple[Topic, str]:
-    """The topic and digest of a certificate, NOT VERIFIED. Raises :class:`MalformedError`."""
+    """Return the topic and digest of a certificate WITHOUT VERIFYING it. Raises :class:`MalformedError`."""
     # A custodian can offer thousands, each with an invented quorum rule that takes a second to parse.
     payload, plan = peek_plan(content)
     key_id = plan.text("key_id", max_length=256)
@@ -100,36 +107,39 @@ def name_certificate(content: bytes) -> tuple[Topic, str]:
 
 
 def judge_certificate(content: bytes, state: LedgerState) -> Effect:
-    """The rule for epoch certificates."""
+    """A certificate is valid if a commit quorum of the newest roster has signed it, it follows the key's newest epoch,
+    and its ceremony was not cancelled.
+    """
     roster = roster_in_force(state)
     # An invented quorum rule can take a second to parse, and each new custodian would have to.
     require_quorum(content, roster)
     unverified, certificate = read_certificate(content)
-    plan, topic = certificate.plan, key_topic(certificate.plan.key_id)
+    plan = certificate.plan
+    topic = key_topic(certificate.plan.key_id)
     # A quorum of an earlier roster could invent an epoch, and a coordinator could keep a certificate for later.
     check_plan(plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=roster.quorum_of())
     verify_certificate(unverified, certificate, roster)
     require_roster_not_revoked(state)
     if plan.kind not in MAKING:
         raise RefusedError(Reason.CEREMONY, "the certificate's plan makes no epoch", actual=plan.kind)
-    # Two sets that are not deciding could each certify this number.
+    # Two sets that are not commit quorums could each certify this number.
     check_present(plan, certificate.signers)
     require_not_cancelled(value_of_topic(ceremony_topic(plan.ceremony_id), state))
-    before = state.newest(topic)
+    predecessor = state.newest(topic)
     first = plan.epoch
     imported = value_of_topic(old_key(plan.key_id), state)
     # For a new or unconfirmed key, only the signers have checked that it follows their newest epoch.
-    if before is not None:
-        span = topic.read(before)
+    if predecessor is not None:
+        span = topic.read(predecessor)
         # The certificate of a ceremony that was given up must not replace a later epoch.
-        _require_follows(plan, span.last, before.digest)
+        _require_follows(plan, span.last, predecessor.digest)
         first = span.first
     elif imported.certificate:
         # Custodians that missed a rotation of release 0.1 and corrupt ones could return to the epoch before it.
         _require_follows(plan, imported.epoch, imported.certificate)
     _require_unused(plan.ceremony_id, state)
-    marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
-    return Effect(topic, certificate.digest, str(EpochRange(first, plan.epoch)), marks)
+    derived = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
+    return Effect(topic, certificate.digest, str(EpochRange(first, plan.epoch)), derived)
 
 
 def _require_unused(ceremony_id: str, state: LedgerState) -> None:
@@ -166,9 +176,12 @@ class Erasure:
     policy: Annotated[str, text("([0-9a-f]{64})?")] = ""
     """The digest of the newest change of the custodians' policies that the signer has read."""
     revoked_policies: Annotated[str, text("([0-9a-f]{64})?")] = ""
-    """The same for the lists that revoke a policy bundle, or lift that. Other revocations must not stop an erasure."""
+    """The digest of the newest list that revokes or reinstates a policy bundle.
+
+    Other revocations must not stop an erasure.
+    """
     revoked_roster: Annotated[str, text("([0-9a-f]{64})?")] = ""
-    """The same for the lists that revoke the plan's roster, or lift that."""
+    """The digest of the newest list that revokes or reinstates the plan's roster."""
 
     def __post_init__(self) -> None:
         check_members(self, ERASURE)
@@ -179,25 +192,32 @@ class Erasure:
 
     @staticmethod
     def read(change: Bulletin) -> Erasure:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
+        """Parse the body without verifying its signatures. Raises :class:`MalformedError`."""
         return read_members(Erasure, Fields(dict(change.body), ERASURE))
 
 
 def _newest(topic: Topic, state: LedgerState) -> str:
-    found = state.newest(topic)
-    return "" if found is None else found.digest
+    entry = state.newest(topic)
+    return "" if entry is None else entry.digest
 
 
 def _revocations(roster: str, state: LedgerState) -> tuple[str, str]:
-    """Digests, not meanings: a lift restores the meaning, and must not bring earlier consents back."""
+    """Return digests instead of values, because a reinstatement restores the value and must not revive earlier
+    consents.
+    """
     return _newest(REVOKED_POLICIES, state), _newest(revoked_roster(roster), state)
 
 
 def erasure_of(plan: CeremonyPlan, state: LedgerState) -> Bulletin:
-    """The change for a plan to destroy an epoch. Custodians that have read the same changes get the same bytes."""
-    read = _newest(Topic("policy"), state), *_revocations(plan.roster_digest, state)
-    body = Erasure(plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, *read)
-    before = state.newest(body.topic) if plan.ordered_by is OrderedBy.POLICY else None
+    """Return the change for a plan to destroy an epoch.
+
+    Custodians that have read the same changes get the same bytes.
+    """
+    newest_digests = _newest(Topic("policy"), state), *_revocations(plan.roster_digest, state)
+    body = Erasure(
+        plan.key_id, plan.epoch, plan.digest, plan.ordered_by, plan.ceremony_id, plan.roster_digest, *newest_digests
+    )
+    predecessor = state.newest(body.topic) if plan.ordered_by is OrderedBy.POLICY else None
     last_moment = plan.created_at + PLAN_LIFETIME
     if state.time > last_moment:  # a coordinator has written a false time; that must not prevent erasures for ever
         last_moment = min(state.time + PLAN_LIFETIME, MAX_INTEGER)
@@ -209,23 +229,26 @@ def erasure_of(plan: CeremonyPlan, state: LedgerState) -> Bulletin:
         expires_at=last_moment,
         body=write_members(body),
         cluster_id=state.cluster_id,
-        replaces="" if before is None else before.digest,
+        replaces="" if predecessor is None else predecessor.digest,
         last_moment=last_moment,
     )
 
 
 def judge_erasure(content: bytes, state: LedgerState) -> Effect:
-    """The rule for erasures."""
+    """An erasure is valid if all custodians have signed it, and nothing on which their consent depends has changed
+    since.
+    """
     roster = roster_in_force(state)
-    everyone = {each.id: each.identity for each in roster.custodians}
+    custodians = {custodian.id: custodian.identity for custodian in roster.custodians}
     # No custodian loses a seed while another one still refuses.
-    change = verify_bulletin(content, ERASURE, everyone, len(everyone), cluster=roster.cluster)
+    change = verify_bulletin(content, ERASURE, custodians, len(custodians), cluster=roster.cluster)
     erasure = Erasure.read(change)
     # The coordinator could keep the consents until the operators who have ordered it are replaced.
     if erasure.roster != roster.digest:
         message = "the erasure was ordered under another roster"
         raise RefusedError(Reason.ROSTER, message, expected=roster.digest, actual=erasure.roster)
-    # It could also keep them until a policy forbids the erasure, or hide that policy from a custodian.
+    # The coordinator could also keep the consents until a policy forbids the erasure, or hide that policy from a
+    # custodian.
     if erasure.policy != _newest(Topic("policy"), state):
         message = "the custodians have consented under other policies"
         raise RefusedError(Reason.POLICY, message, expected=_newest(Topic("policy"), state), actual=erasure.policy)
@@ -240,12 +263,12 @@ def judge_erasure(content: bytes, state: LedgerState) -> Effect:
     require_not_cancelled(value_of_topic(ceremony_topic(erasure.ceremony_id), state))
     require_not_cancelled(value_of_topic(consent_topic(erasure.ceremony_id), state))
     _require_unused(erasure.ceremony_id, state)
-    marks = {ceremony_topic(erasure.ceremony_id): COMPLETED, CATALOGUE: f"{erasure.topic.name} {ERASED}"}
-    return Effect(erasure.topic, change.digest, ERASED, marks)
+    derived = {ceremony_topic(erasure.ceremony_id): COMPLETED, CATALOGUE: f"{erasure.topic.name} {ERASED}"}
+    return Effect(erasure.topic, change.digest, ERASED, derived)
 
 
 def too_late(notice: DataNotice) -> StateError:
-    """The error for a notice that comes after its epoch's erasure."""
+    """Return the error for a notice that comes after its epoch's erasure."""
     return StateError(
         Reason.KEY_STATE,
         f"it is too late for a data notice: key {notice.key_id} epoch {notice.epoch} is being destroyed",

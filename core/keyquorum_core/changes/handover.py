@@ -1,6 +1,7 @@
-"""The change with which a custodian says that it has renewed its keys, and still remembers what it cosigned.
+"""The change with which a custodian declares that it has renewed its keys, and still remembers what it cosigned.
 
-It signs with its old identity. Its new keys then vote in place of the old ones, when the next roster is decided.
+The custodian signs it with its old identity. Its new keys then vote in place of the old keys when the next roster is
+committed.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class _Handover:
 
 
 def topic(old: PublicIdentity, new: PublicIdentity) -> Topic:
-    """The topic that has a change if the holder of ``old`` has handed over to ``new``."""
+    """Return the topic that has a change if the holder of ``old`` has handed over to ``new``."""
     return Topic(KIND, new.fingerprint, old)
 
 
@@ -35,21 +36,24 @@ def _read(change: Bulletin) -> _Handover:
 
 
 def topic_of(change: Bulletin) -> Topic:
-    """NOT VERIFIED. Raises :class:`MalformedError`."""
-    found = _read(change)
-    return topic(found.old, found.new)
+    """Return the topic of a handover WITHOUT VERIFYING it. Raises :class:`MalformedError`."""
+    handover = _read(change)
+    return topic(handover.old, handover.new)
 
 
 def sign_handover(old: Identity, new: PublicIdentity, roster: Roster, now: int) -> bytes:
-    """A DSSE envelope. ``roster`` is the one that names the new keys."""
+    """Return the signed change as a DSSE envelope. ``roster`` is the one that names the new keys."""
     body = write_members(_Handover(old.public, new))
     change = Bulletin(roster.cluster, KIND, 1, now, roster.expires_at, body, cluster_id=roster.cluster_id)
     return sign_bulletin(change, [old])
 
 
 def judge_handover(content: bytes) -> Effect:
-    """The rule for handovers. One counts only if rosters name both identities, so it needs no list of custodians."""
-    claimed = peek_bulletin(content)
+    """A handover is valid if the old identity has signed it.
+
+    It has an effect only if rosters name both identities, so this rule needs no list of custodians.
+    """
+    unverified = peek_bulletin(content)
     # Otherwise a successor that knows nothing could pose as the custodian.
-    change = verify_bulletin(content, KIND, {"custodian": _read(claimed).old}, 1, cluster=claimed.cluster)
+    change = verify_bulletin(content, KIND, {"custodian": _read(unverified).old}, 1, cluster=unverified.cluster)
     return Effect(topic_of(change), change.digest)

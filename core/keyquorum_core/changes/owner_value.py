@@ -1,4 +1,8 @@
-"""What all changes of owners have in common. :data:`~keyquorum_core.changes.owners.KINDS` lists their kinds."""
+"""The base class of all changes that owners sign. :data:`~keyquorum_core.changes.owners.KINDS` lists their kinds.
+
+By default, such a change must replace the newest change of its topic, and must enter the ledger before its deadline.
+Each id that it drops from a list is revoked permanently.
+"""
 
 from __future__ import annotations
 
@@ -28,22 +32,25 @@ from keyquorum_core.times import moment
 MISSING_HISTORY: Final = "the cluster was restored with missing history"
 """Clients recognise the refusal by these words, which custodians of release 0.4 use too."""
 PATIENCE: Final = 600
-"""Seconds within which a change must enter the ledger."""
+"""The number of seconds within which a change must enter the ledger."""
 
 
 def ended(owner: PublicIdentity, listed_id: str) -> Topic:
-    """The mark that ends a grant or a service."""
+    """Return the derived entry that permanently revokes a grant, a service or a delegation."""
     return Topic("ended", listed_id, owner)
 
 
 def from_lost_history(what: str, owner: str, lost_before: int) -> RefusedError:
-    """The refusal of a right that was signed before the loss. Its revocation may be lost, so it counts as revoked."""
+    """Return the refusal of a right that was signed before the loss.
+
+    Its revocation may be lost, so it counts as revoked.
+    """
     return RefusedError(
         Reason.REVOKED,
         f"{what} counts as revoked, because {MISSING_HISTORY}",
         expected=f"one from {moment(lost_before)} or later",
         next_step=f"Ask {owner} to sign it again.",
-        details={"target": "history"},  # the status then shows a fault: perhaps no one has meant to end it
+        details={"target": "history"},  # the status shows a fault, as this may be unintended
     )
 
 
@@ -56,7 +63,7 @@ class OwnerValue:
     owner: Annotated[str, text(PRINCIPAL)]
     identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
     signer: Annotated[PublicIdentity | None, optional(IDENTITY_MEMBER)] = None
-    """The heir that signs in place of ``identity`` (:mod:`keyquorum_core.changes.transfers`)."""
+    """The new owner that signs in place of ``identity`` (:mod:`keyquorum_core.changes.transfers`)."""
 
     def __post_init__(self) -> None:
         check_members(self, self.KIND)
@@ -67,19 +74,22 @@ class OwnerValue:
 
     @property
     def follows(self) -> Topic:
-        """The topic or mark whose newest change this one must replace, if it needs a predecessor."""
+        """The topic or derived entry whose newest change this one must replace, if it needs a predecessor."""
         return self.topic
 
     @property
     def acting(self) -> Delegate | None:
-        """Who signs in the owner's place. Only a kind that checks this in :meth:`effect` may have a delegate."""
+        """The delegate that signs for the owner. Only a kind whose :meth:`effect` checks the delegate may have one."""
         return None
 
     def body(self) -> dict[str, object]:
         return write_members(self)
 
     def signed(self, signer: Identity, roster: Roster, now: int, replaces: str = "", last_moment: int = 0) -> bytes:
-        """The envelope of a change with this value. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
+        """Return the envelope of a change with this value.
+
+        ``now`` and ``last_moment`` are unix seconds; 0 is no limit.
+        """
         change = Bulletin(
             roster.cluster,
             self.KIND,
@@ -95,27 +105,29 @@ class OwnerValue:
 
     @classmethod
     def read(cls, change: Bulletin) -> Self:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
+        """Parse the body without verifying its signatures. Raises :class:`MalformedError`."""
         return read_members(cls, Fields(dict(change.body), cls.KIND))
 
     @classmethod
     def of(cls, content: bytes) -> Self:
-        """The value of a change that is known to be valid."""
+        """Return the value of a change that is known to be valid."""
         cached = _value_of if len(content) <= _SMALL else _large_value_of
         return cast(Self, cached(cls.KIND, cls.read, content))
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
-        """Raises :class:`RefusedError` if the change is void."""
-        before = state.newest(self.topic)
-        require_predecessor(change, before)
+        """Return the effect of this change. Raises :class:`RefusedError` if the change is rejected."""
+        predecessor = state.newest(self.topic)
+        require_predecessor(change, predecessor)
         require_in_time(change, state)
-        dropped = set() if before is None else self.of(before.content).ids - self.ids
-        # What was dropped once stays ended, even if it is listed again.
-        return Effect(self.topic, change.digest, marks={ended(self.identity, each): "" for each in sorted(dropped)})
+        dropped = set() if predecessor is None else self.of(predecessor.content).ids - self.ids
+        # What was dropped once stays revoked, even if it is listed again.
+        return Effect(
+            self.topic, change.digest, marks={ended(self.identity, listed_id): "" for listed_id in sorted(dropped)}
+        )
 
     @property
     def ids(self) -> set[str]:
-        """The grants or services that the value names."""
+        """The ids of the grants, services or delegations that the value lists."""
         return set()
 
 

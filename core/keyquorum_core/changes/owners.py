@@ -1,6 +1,7 @@
-"""The changes that owners sign: what a data set's name means and who may use it, which services run, and what ends.
+"""The changes that owners sign: which data set has a name and who may use it, which services run, and what is revoked.
 
-Each names its owner's whole identity, which is part of its topic. So it is valid or void without a list of owners.
+Each change contains its owner's whole identity, which is part of its topic. So its validity does not depend on a list
+of owners. It must be signed by that identity, by its new owner after a transfer, or by an authorised delegate.
 """
 
 from __future__ import annotations
@@ -79,42 +80,56 @@ _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 
 def data_set_topic(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
-    """What a data set's name means, with its grants. An heir has one for each owner's name."""
+    """Return the topic of a data set's name and grants. An identity has one for each owner's name that it controls."""
     return Topic(DataSetValue.KIND, f"{owner}/{name}", identity)
 
 
 def service_topic(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
-    """The list of the services with this name. An heir has one for each owner's name."""
+    """Return the topic that lists the services with this name.
+
+    An identity has one for each owner's name that it controls.
+    """
     return Topic(ServiceValue.KIND, f"{owner}/{name}", identity)
 
 
 def withdrawn(identity: PublicIdentity, owner: str, name: str) -> Topic:
-    """The mark of a service's name that was revoked or updated. It ends the services that are in no list."""
+    """Return the derived entry of a service's name that was revoked or updated.
+
+    It revokes the services that are in no list.
+    """
     return Topic("withdrawn", f"{owner}/{name}", identity)
 
 
 def cleared(identity: PublicIdentity, owner: str, name: str) -> Topic[str]:
-    """The mark that means a running hash of all revocations of a service's name. Its next list must name that."""
+    """Return the derived entry with the running hash of all revocations of a service's name.
+
+    The next list must name this hash.
+    """
     return Topic("cleared", f"{owner}/{name}", identity)
 
 
 def cancelled_job(identity: PublicIdentity, job_id: str) -> Topic:
-    """The topic of this identity's cancellation of a job."""
+    """Return the topic of this identity's cancellation of a job."""
     return Topic(JobCancellation.KIND, job_id, identity)
 
 
 def removal_id(data_sha256: str) -> str:
-    """The id that an owner withdraws when it removes a data set that it has not inherited yet."""
+    """Return the id that an owner withdraws when it removes a data set that it has not inherited yet."""
     return Topic("removal", data_sha256).tag[:32]
 
 
 def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic[int]:
-    """The mark that means when a grant was last listed. It ends earlier grants that were never listed."""
+    """Return the derived entry that records when a grant was last listed.
+
+    It revokes earlier grants that were never listed.
+    """
     return Topic("granted", f"{data_sha256}/{to}", owner, parse=number)
 
 
 def listed_by(owner: PublicIdentity, grant_id: str) -> Topic[str]:
-    """The mark that means the fingerprint of the heir that has added this grant to a list, or changed its entry."""
+    """Return the derived entry with the fingerprint of the new owner that has added this grant to a list, or has
+    changed its entry.
+    """
     return Topic("listed-by", grant_id, owner)
 
 
@@ -134,32 +149,40 @@ class NoticeVersion(NamedTuple):
 
 
 def kept(identity: PublicIdentity, owner: str, key_id: str, epoch: int, file_id: str) -> Topic[NoticeVersion]:
-    """The mark of the notice that counts for an owner's small ciphertexts.
+    """Return the derived entry of the notice that applies to an owner's small ciphertexts.
 
-    Custodians store a notice under its owner's name, and an heir has several."""
+    Custodians store a notice under its owner's name, and one identity can control several names.
+    """
     return Topic("kept", f"{owner}/{key_id}/{epoch}/{file_id}", identity, parse=NoticeVersion.parse)
 
 
 def releasing(key_id: str, epoch: int, file_id: str) -> Topic[str]:
-    """The mark of the last notice that began to release an epoch of small ciphertexts. It means its signer."""
+    """Return the derived entry of the last notice that began to give up an epoch of small ciphertexts.
+
+    Its value is the signer's fingerprint.
+    """
     return Topic("releasing", f"{key_id}/{epoch}/{file_id}")
 
 
 def cipher_topic(identity: PublicIdentity, owner: str, key_id: str, name: str) -> Topic[int]:
-    """The topic that means the oldest epoch that may decrypt the small ciphertexts with this name.
+    """Return the topic whose value is the oldest epoch that may decrypt the small ciphertexts with this name.
 
-    An heir has several owners' names, each with ciphertexts of its own."""
+    One identity can control several owners' names, each with its own ciphertexts.
+    """
     return Topic(CipherValue.KIND, f"{owner}/{key_id}/{name}", identity, parse=number)
 
 
 def replaced(identity: PublicIdentity, owner: str, name: str) -> Topic:
-    """The mark for a name whose data set was removed or replaced. It ends the grants that were never listed."""
+    """Return the derived entry of a name whose data set was removed or replaced.
+
+    It revokes the grants that were never listed.
+    """
     return Topic("replaced", f"{owner}/{name}", identity)
 
 
 @dataclass(frozen=True, slots=True)
 class ListedGrant:
-    """A grant in its data set's list, with the members that say which jobs it fits."""
+    """A grant in its data set's list, with the fields that say which jobs it fits."""
 
     id: Annotated[str, _ID]
     to: Annotated[str, text(PRINCIPAL)]
@@ -176,15 +199,16 @@ class ListedGrant:
         return ListedGrant(grant.id, grant.to, grant.issued_at, grant.not_after, grant.entrypoint_sha256, grant.regions)
 
     def overlaps(self, other: ListedGrant) -> bool:
-        """Whether one job could fit both grants. The coordinator could then choose between their limits."""
+        """Return whether one job could fit both grants. The coordinator could then choose between their limits."""
         if self.to != other.to:
             return False
         if self.regions and other.regions and not set(self.regions) & set(other.regions):
             return False
-        own, theirs = self.entrypoint_sha256, other.entrypoint_sha256
+        entrypoint = self.entrypoint_sha256
+        other_entrypoint = other.entrypoint_sha256
         # The same code has different digests in the two formats.
-        comparable = bool(own and theirs) and is_complete(own) == is_complete(theirs)
-        return own == theirs or not comparable
+        comparable = bool(entrypoint and other_entrypoint) and is_complete(entrypoint) == is_complete(other_entrypoint)
+        return entrypoint == other_entrypoint or not comparable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,7 +222,7 @@ class DataSetValue(OwnerValue):
     grants: Annotated[tuple[ListedGrant, ...], records(ListedGrant, MAX_LISTED)] = ()
     delegate: Annotated[Delegate | None, DELEGATE] = None
     key_id: Annotated[str, optional(text(KEY_ID), "")] = ""
-    """The key of its headers, which ``digest`` does not cover."""
+    """The key that the data set's headers name. ``digest`` does not cover it."""
 
     @property
     def acting(self) -> Delegate | None:
@@ -210,47 +234,50 @@ class DataSetValue(OwnerValue):
 
     @property
     def ids(self) -> set[str]:
-        return {each.id for each in self.grants}
+        return {grant.id for grant in self.grants}
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
-        named = state.newest(self.topic)
-        digest_before = self.topic.read(named)
+        current = state.newest(self.topic)
+        digest_before = self.topic.read(current)
         if self.delegate is not None:
             delegation = _storing(self, self.delegate, state)
             delegation.require_name(self.name)
             require_not_removed(state, self.owner, self.identity, delegation)
             # A member could have the team's next rewrap move the data to another key.
             if (
-                named is not None
+                current is not None
                 and digest_before == self.digest != ""
-                and self.of(named.content).key_id != self.key_id
+                and self.of(current.content).key_id != self.key_id
             ):
                 raise RefusedError(Reason.DELEGATION, "a member cannot change the key of a data set that has a name")
             # A member could bring back a grant that the owner has signed, and has not listed.
             if self.grants and set(self.grants) != self._inherited(state):
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
-        marks = dict(OwnerValue.effect(self, change, state).marks)
-        if not self.digest or (named is not None and digest_before != self.digest):
-            marks[replaced(self.identity, self.owner, self.name)] = ""
+        derived = dict(OwnerValue.effect(self, change, state).marks)
+        if not self.digest or (current is not None and digest_before != self.digest):
+            derived[replaced(self.identity, self.owner, self.name)] = ""
         inherited = self._inherited(state) if self.grants else set()
         # A grantee chooses the date of its request. An early one would keep its wider grant of release 0.2 alive.
-        for time, to in sorted((max(e.issued_at, change.issued_at), e.to) for e in self.grants if e not in inherited):
-            mark = granted(self.identity, self.digest, to)
-            # Clients find the list by this mark's change. With a late date, a giver could keep it at a decoy.
-            marks[mark] = str(max(time, value_of_topic(mark, state)))
+        for time, to in sorted(
+            (max(grant.issued_at, change.issued_at), grant.to) for grant in self.grants if grant not in inherited
+        ):
+            topic = granted(self.identity, self.digest, to)
+            # Clients find the list by this derived entry's change. With a late date, a previous owner could keep it at
+            # a decoy.
+            derived[topic] = str(max(time, value_of_topic(topic, state)))
         if self.signer is not None:
-            # The ledger has no grants, so the gate compares their signers with this mark.
-            for each in self.grants:
-                if each not in inherited:
-                    marks[listed_by(self.identity, each.id)] = self.signer.fingerprint
-        return Effect(self.topic, change.digest, self.digest, marks)
+            # The ledger has no grants, so the custodian compares their signers with this derived entry.
+            for grant in self.grants:
+                if grant not in inherited:
+                    derived[listed_by(self.identity, grant.id)] = self.signer.fingerprint
+        return Effect(self.topic, change.digest, self.digest, derived)
 
     def _inherited(self, state: LedgerState) -> set[ListedGrant]:
-        if (named := state.newest(self.topic)) is None:
+        if (current := state.newest(self.topic)) is None:
             return set()
-        before = self.of(named.content)
-        # An heir could hide grants from a removal, under another digest, and then move them back.
-        return set(before.grants) if before.digest == self.digest else set()
+        previous = self.of(current.content)
+        # A new owner could hide grants from a removal, under another digest, and then move them back.
+        return set(previous.grants) if previous.digest == self.digest else set()
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,7 +300,7 @@ class ServiceValue(OwnerValue):
     name: Annotated[str, text(PRINCIPAL)]
     services: Annotated[tuple[ListedService, ...], records(ListedService, MAX_LISTED)] = ()
     after: Annotated[str, _DIGEST_OR_NONE] = ""
-    """What the mark :func:`cleared` meant to the signer."""
+    """The value of the derived entry :func:`cleared` that the signer saw."""
 
     @property
     def topic(self) -> Topic:
@@ -285,16 +312,16 @@ class ServiceValue(OwnerValue):
 
     @property
     def ids(self) -> set[str]:
-        return {each.id for each in self.services}
+        return {service.id for service in self.services}
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         # The coordinator could keep a list, and enter it after the name was revoked.
         if self.after != value_of_topic(self.cleared, state):
             raise RefusedError(Reason.REVOKED, f"service {self.name} was revoked after this list was signed")
         if self.signer is not None:
-            named = state.newest(self.topic)
-            # An heir could list what the retired key has signed since.
-            if not set(self.services).issubset(() if named is None else self.of(named.content).services):
+            current = state.newest(self.topic)
+            # A new owner could list what the retired key has signed since.
+            if not set(self.services).issubset(() if current is None else self.of(current.content).services):
                 raise RefusedError(Reason.UNKNOWN_OWNER, "a new owner lists new services under its own identity")
         return replace(OwnerValue.effect(self, change, state), means=self.after)
 
@@ -319,8 +346,11 @@ class CipherValue(OwnerValue):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Withdrawal(OwnerValue):
-    """Ends the grants or services in ``ends``, and all services with the name ``service`` that were listed before it,
-    or that are in no list. With ``spares_listed``, the name ends only the latter."""
+    """Revokes the grants or services in ``ends``.
+
+    It also revokes all services with the name ``service`` that were listed before it, or that are in no list. With
+    ``spares_listed``, it revokes only the unlisted services of that name.
+    """
 
     KIND: ClassVar[str] = "withdrawal"
 
@@ -332,25 +362,36 @@ class Withdrawal(OwnerValue):
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         """A withdrawal needs no predecessor and never expires, so its owner needs nothing from the coordinator."""
-        ids, marks, named = set(self.ends), dict[Topic, str](), (self.identity, self.owner, self.service)
+        ids = set(self.ends)
+        derived = dict[Topic, str]()
+        service_key = (self.identity, self.owner, self.service)
         if self.service:
-            marks[withdrawn(*named)] = ""
+            derived[withdrawn(*service_key)] = ""
         if self.service and not self.spares_listed:
-            before, listed = value_of_topic(cleared(*named), state), state.newest(service_topic(*named))
-            # With only the last digest, a continuation could move a revocation in front of the one that a list names.
-            marks[cleared(*named)] = H("keyquorum/v1/cleared", before.encode(), change.digest.encode()).hex()
+            cleared_hash = value_of_topic(cleared(*service_key), state)
+            listing = state.newest(service_topic(*service_key))
+            # With only the last digest, a successor ledger could move a revocation in front of the one that a list
+            # names.
+            derived[cleared(*service_key)] = H(
+                "keyquorum/v1/cleared", cleared_hash.encode(), change.digest.encode()
+            ).hex()
             if (
-                listed is not None and service_topic(*named).read(listed) == before
-            ):  # otherwise an earlier revocation has ended them
-                ids |= ServiceValue.of(listed.content).ids
-        return Effect(self.topic, change.digest, marks=marks | {ended(self.identity, each): "" for each in sorted(ids)})
+                listing is not None and service_topic(*service_key).read(listing) == cleared_hash
+            ):  # otherwise they are revoked already
+                ids |= ServiceValue.of(listing.content).ids
+        return Effect(
+            self.topic,
+            change.digest,
+            marks=derived | {ended(self.identity, listed_id): "" for listed_id in sorted(ids)},
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobCancellation(OwnerValue):
-    """Ends the releases to a job's workers, if ``identity`` owns the job or has signed it. The gate checks that.
+    """Stops the releases to a job's workers if ``identity`` owns the job or has signed it, which each release checks.
 
-    A delegate signs under its own identity. The kind has its own quota, so it cannot keep withdrawals out."""
+    A delegate signs under its own identity. This kind has its own quota, so it cannot crowd out withdrawals.
+    """
 
     KIND: ClassVar[str] = "job-cancellation"
 
@@ -361,8 +402,8 @@ class JobCancellation(OwnerValue):
         return cancelled_job(self.identity, self.job)
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
-        """It needs no predecessor, and never expires."""
-        # Release 0.3 takes it for a void document of the operators.
+        """A cancellation needs no predecessor, and never expires."""
+        # Release 0.3 takes it for a rejected document of the operators.
         if not roster_in_force(state).is_at_least("0.4"):
             raise RefusedError(Reason.UNSUPPORTED, "the cancellation of a job needs a minimum cluster version of 0.4")
         return Effect(self.topic, change.digest)
@@ -392,14 +433,15 @@ class Notice(OwnerValue):
 
     def effect(self, change: Bulletin, state: LedgerState) -> Effect:
         if self.delegate is not None and self.notice.change == REGISTER:
-            # The ledger cannot judge a token. This notice only keeps an epoch, which anyone can do under its own name.
+            # The ledger cannot verify a token. But this notice only retains an epoch, which anyone can request under
+            # its own name.
             in_ledger(state, self.owner, self.identity, self.delegate.name).require_key(self.notice.key_id)
         elif self.delegate is not None:
-            # Any other notice can let an epoch go, and the team's data with it.
-            found = _storing(self, self.delegate, state)
-            found.require_key(self.notice.key_id)
+            # Any other notice can allow the erasure of an epoch, and so of the team's data.
+            delegation = _storing(self, self.delegate, state)
+            delegation.require_key(self.notice.key_id)
             # A member who was given some data could release the epoch for all files, or withdraw the team's date.
-            if not self.notice.files and (found.names or found.classifications):
+            if not self.notice.files and (delegation.names or delegation.classifications):
                 raise RefusedError(Reason.DELEGATION, "a member with only some of the data must name the files")
         # The owner would rely on an epoch that custodians are about to erase.
         if value_of_topic(self.topic, state):
@@ -408,67 +450,70 @@ class Notice(OwnerValue):
         return Effect(self.topic, change.digest, marks=self._slot_marks(change.digest, state))
 
     def _slot_marks(self, digest: str, state: LedgerState) -> dict[Topic, str]:
-        notice, marks = self.notice, dict[Topic, str]()
+        notice = self.notice
+        derived = dict[Topic, str]()
         # A member could give up all small secrets of its team.
         if notice.waits and self.delegate is not None:
             raise RefusedError(Reason.DELEGATION, "only the owner itself can release the epochs of small secrets")
-        # Revoking the heir would not cancel this release, and the heir's own mark would still say "kept".
+        # Revoking the new owner would not cancel this release, and its own derived entry would still protect the epoch.
         if notice.waits and self.signer is not None:
             raise RefusedError(
                 Reason.UNKNOWN_OWNER, "a new owner releases epochs of small secrets under its own identity"
             )
-        # A thief could set a mark that no later notice of the owner replaces.
+        # A thief could set a derived entry that no later notice of the owner replaces.
         if notice.slot_files and self.delegate is None:
             notice.check_time(state.time)
         for file_id in notice.slot_files:
-            mark = releasing(notice.key_id, notice.epoch, file_id)
+            topic = releasing(notice.key_id, notice.epoch, file_id)
             # Each notice cancels the release that waits. So one release at most waits for each file.
-            if (before := state.newest(mark)) is not None:
-                marks |= waiting.cancel(before.digest, state)
+            if (pending := state.newest(topic)) is not None:
+                derived |= waiting.cancel(pending.digest, state)
             if notice.waits:
-                marks[mark] = self.identity.fingerprint
+                derived[topic] = self.identity.fingerprint
         if notice.waits:
             # A thief of the owner's key could have the epoch erased before anyone notices.
-            return marks | waiting.begin(digest, self.identity.fingerprint)
-        return marks | self._retained_entries(state)
+            return derived | waiting.begin(digest, self.identity.fingerprint)
+        return derived | self._retained_entries(state)
 
     def end_period(self, state: LedgerState) -> dict[Topic, str] | None:
-        """The marks of a release whose waiting period is over, or None if it can no longer take effect."""
-        # A thief of the old key could give up the small secrets that now belong to the heir.
+        """Return the derived entries of a notice whose waiting period is over, or None if it can no longer take
+        effect."""
+        # A thief of the old key could give up the small secrets that now belong to the new owner.
         if state.newest(retired(self.identity.fingerprint)) is not None:  # check
             return None
         return self._retained_entries(state)
 
     def _retained_entries(self, state: LedgerState) -> dict[Topic, str]:
-        """The marks that this notice sets when it takes effect."""
+        """Return the derived entries that this notice sets when it takes effect."""
         notice = self.notice
-        marks: dict[Topic, str] = {}
+        derived: dict[Topic, str] = {}
         for file_id in notice.slot_files:
-            mark = kept(self.identity, self.owner, notice.key_id, notice.epoch, file_id)
-            current = value_of_topic(mark, state)
-            # Notices can enter in any order. The mark must mean the one that custodians count.
+            topic = kept(self.identity, self.owner, notice.key_id, notice.epoch, file_id)
+            current = value_of_topic(topic, state)
+            # Notices can enter in any order. The derived entry must record the notice that custodians count.
             if NoticeVersion(notice.number, notice.change) > current:
-                # Anyone can sign as a delegate. With a date in the future, its mark would outlast the owner's notices.
+                # Anyone can sign as a delegate. With a date in the future, its derived entry would outlast the owner's
+                # notices.
                 is_unproven = self.delegate is not None and notice.change == REGISTER
-                marks[mark] = str(NoticeVersion(current.number if is_unproven else notice.number, notice.change))
+                derived[topic] = str(NoticeVersion(current.number if is_unproven else notice.number, notice.change))
             elif notice.waits:
                 # Custodians lower a number from the future, so they may count this release. Ciphers must then register.
-                marks[mark] = str(NoticeVersion(current.number, notice.change))
-        return marks
+                derived[topic] = str(NoticeVersion(current.number, notice.change))
+        return derived
 
 
 def _storing(value: OwnerValue, delegate: Delegate, state: LedgerState) -> Delegation:
-    """The delegation that lets this person change what the owner stores. Workloads have none."""
-    found = in_ledger(state, value.owner, value.identity, delegate.name)
+    """Return the delegation that lets this person change what the owner stores. Workloads have none."""
+    delegation = in_ledger(state, value.owner, value.identity, delegate.name)
     # Anyone can sign a change that names a member.
-    found.require_delegate(delegate, 0 if state.newest(undated(value.identity, found.id)) else state.time)
-    found.require_action(STORE)
-    return found
+    delegation.require_delegate(delegate, 0 if state.newest(undated(value.identity, delegation.id)) else state.time)
+    delegation.require_action(STORE)
+    return delegation
 
 
 KINDS: Final[dict[str, type[OwnerValue]]] = {
-    each.KIND: each
-    for each in (
+    kind.KIND: kind
+    for kind in (
         DataSetValue,
         ServiceValue,
         CipherValue,
@@ -481,7 +526,7 @@ KINDS: Final[dict[str, type[OwnerValue]]] = {
     )
 }
 _INHERITED: Final = DataSetValue, ServiceValue, Withdrawal, Notice
-"""The kinds that an heir needs under a retired identity. It signs the others under its own."""
+"""The kinds that a new owner may sign for a retired identity. It signs all other kinds under its own identity."""
 
 
 def _read(change: Bulletin) -> OwnerValue:
@@ -493,25 +538,30 @@ def _read(change: Bulletin) -> OwnerValue:
 
 
 def open_owners(content: bytes) -> tuple[Bulletin, OwnerValue]:
-    """An owner's change, verified with the identity in it, or with its heir's or delegate's. Only :func:`judge_owners`
-    checks their rights. Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    """Verify an owner's change with the identity in it, or with that of its new owner or delegate.
+
+    Only :func:`judge_owners` checks the signer's rights. Raises :class:`MalformedError` and ``SIGNATURE…``.
+    """
     if len(content) > MAX_CHANGE:
         raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"at most {MAX_CHANGE} bytes")
-    claimed = peek_bulletin(content)
-    value = _read(claimed)
-    # Only one of them has signed.
+    unverified = peek_bulletin(content)
+    value = _read(unverified)
+    # A change has only one signer.
     if value.acting is not None and value.signer is not None:
         raise MalformedError(Reason.MALFORMED, "a change cannot name both a new owner and a delegate")
     signer = value.signer or (value.identity if value.acting is None else value.acting.identity)
-    change = verify_bulletin(content, claimed.kind, {value.owner: signer}, 1, cluster=claimed.cluster)
+    change = verify_bulletin(content, unverified.kind, {value.owner: signer}, 1, cluster=unverified.cluster)
     return change, value
 
 
 def judge_owners(content: bytes, state: LedgerState) -> Effect:
-    """The rule for owners' changes."""
+    """An owner's change is valid if its signer controls the identity, is not revoked, and the rule of its kind accepts
+    it.
+    """
     change, value = open_owners(content)
     require_in_control(value.identity, value.signer or value.identity, state)
-    # An heir that has lost the name could still set the oldest epoch, and so block the next owner's ciphers.
+    # An owner that has inherited the name and then lost it could still set the oldest epoch, and so block the next
+    # owner's ciphers.
     if value.signer is not None and not isinstance(value, _INHERITED):
         raise RefusedError(
             Reason.UNKNOWN_OWNER, f"a new owner signs a change of kind {value.KIND} under its own identity"

@@ -1,6 +1,6 @@
-"""Decides whether a change is valid or void, by the ledger before it and nothing else (docs/spec/changes.md).
+"""Decides whether a change is valid or rejected, using only the ledger entries before it (docs/spec/changes.md).
 
-A custodian's own signers, thresholds and review decide what it releases, but never whether a change is valid.
+A custodian's own signers, thresholds and review determine what it releases, but never whether a change is valid.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ MAX_CONTENT: Final = MAX_BULLETIN_ENVELOPE
 NO_HISTORY: Final = H("keyquorum/v1/change-history").hex()
 """The history of a ledger without changes."""
 WAITING_KINDS: Final = frozenset({transfers.KIND, epochs.EPOCH})
-"""The kinds of the leaves whose changes can have a waiting period."""
+"""The kinds of ledger entry whose changes can have a waiting period."""
 WHEN_OVER: Final[dict[str, waiting.Ending]] = {
     transfers.KIND: transfers.end_period,
     owners.Notice.KIND: lambda change, state: owners.Notice.read(change).end_period(state),
 }
-"""By a change's kind: what it does at the end of its waiting period."""
+"""For each kind of change, the function that gives its effect at the end of its waiting period."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,17 +59,17 @@ class Named:
 
 
 def next_history(history: str, leaf: bytes) -> str:
-    """The running hash of all change leaves, after one more. It is the same in a log that enters them again."""
+    """Return the running hash of all changes after one more entry. It is the same in a log that enters them again."""
     return H("keyquorum/v1/change-history", bytes.fromhex(history), leaf).hex()
 
 
 def name_of(content: bytes) -> Named:
-    """What a document claims to be. Raises :class:`MalformedError` if it cannot be a change."""
+    """Return the unverified topic and digest of a document. Raises :class:`MalformedError` if it cannot be a change."""
     return _rule(content).name(content)
 
 
 def ledger_entry_of(content: bytes, now: int) -> ChangeEntry:
-    """The leaf that enters a document. Raises :class:`MalformedError`."""
+    """Return the ledger entry for a document. Raises :class:`MalformedError`."""
     topic = name_of(content).topic
     return ChangeEntry(
         kind=topic.kind, topic_sha256=topic.tag, content_sha256=hashlib.sha256(content).hexdigest(), time=now
@@ -77,9 +77,10 @@ def ledger_entry_of(content: bytes, now: int) -> ChangeEntry:
 
 
 def judge(leaf: ChangeEntry, content: bytes, state: LedgerState) -> Effect:
-    """What this change does. ``content`` has the digest in the leaf, and ``state.time`` includes the leaf's time.
+    """Return the effect of a change. ``content`` must match the entry's digest, and ``state.time`` must include the
+    entry's time.
 
-    Raises a :class:`KeyquorumError` with the reason if the change is void.
+    Raises a :class:`KeyquorumError` with the reason if the change is rejected.
     """
     effect = _rule(content).judge(content, state)
     # Otherwise a coordinator could hide from auditors what was changed.
@@ -91,12 +92,15 @@ def judge(leaf: ChangeEntry, content: bytes, state: LedgerState) -> Effect:
 def effect_of(
     leaf: ChangeEntry, content: bytes, state: LedgerState, has_change: Callable[[str], bool]
 ) -> Effect | KeyquorumError:
-    """One step through a ledger, which custodians and the coordinator both take: what this change does, or why it is
-    void. ``has_change`` says whether an earlier valid change has this digest. Raises only ``STORAGE``."""
+    """Return the effect of the next change, or the reason for its rejection. Custodians and the coordinator both use
+    this.
+
+    ``has_change`` says whether an earlier valid change has this digest. Raises only ``STORAGE``.
+    """
     try:
         effect = judge(leaf, content, state)
     except KeyquorumError as error:
-        if error.reason is Reason.STORAGE:  # that is no property of the change
+        if error.reason is Reason.STORAGE:  # a storage failure says nothing about the change
             raise
         return error
     # A change that needs no predecessor could be replayed.
@@ -132,7 +136,7 @@ def _judge_roster(content: bytes, state: LedgerState) -> Effect:
 
 
 def operators_topic(change: Bulletin) -> Topic[int]:
-    """The topic of a change that operators sign."""
+    """Return the topic of a change that operators sign."""
     if change.kind == "policy" and change.body.get("seat") == "coordinator":
         return document_topic(change.kind, "coordinator")
     return document_topic(change.kind)
@@ -197,8 +201,9 @@ def _judge_operators(content: bytes, change: Bulletin, state: LedgerState) -> Ef
     # These topics have documents and rules of their own.
     if change.kind in _RESERVED:
         raise RefusedError(Reason.BULLETIN, f"a {change.kind} is not a bulletin")
-    roster, topic = roster_in_force(state), operators_topic(change)
-    # Operators of an earlier roster have no say any more.
+    roster = roster_in_force(state)
+    topic = operators_topic(change)
+    # The operators of an earlier roster have no authority any more.
     verify_bulletin(
         content, change.kind, roster.operator_identities(), roster.operator_threshold, cluster=roster.cluster
     )

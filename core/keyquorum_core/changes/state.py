@@ -1,4 +1,7 @@
-"""What a rule may know of the ledger before a change, and what a valid change does to it."""
+"""Defines what a rule may read of the ledger before a change, and the effect that a valid change has.
+
+A rule has no clock and no settings, so all honest custodians reach the same verdict.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ from keyquorum_core.times import moment
 
 T = TypeVar("T")
 _MAX_WORD: Final = 16 << 10
-"""A custodian's word needs only one signature."""
+"""The limit is small because a custodian's declaration needs only one signature."""
 
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """What a valid change does: it becomes the newest one of its topic, and leaves ``marks``."""
+    """The effect of a valid change: it becomes the newest change of its topic, and sets derived entries."""
 
     topic: Topic
     digest: str
@@ -28,14 +31,18 @@ class Effect:
     """The stored text of its value, which :meth:`Topic.read` reads. Statements repeat it for callers that must not
     get the whole change."""
     marks: Mapping[Topic, str] = field(default_factory=dict)
-    """Other topics whose newest change it becomes, each with what it means there. They record facts that outlast the
-    change, such as the end of a grant."""
+    """The derived entries: other topics whose newest change this becomes, each with its value there.
+
+    They record facts that outlast the change, such as the revocation of a grant.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class InForce:
-    """A valid change, as an entry of a topic. ``index`` is the number of its leaf. :meth:`Topic.read` gives its
-    value."""
+    """A valid change as an entry of a topic.
+
+    ``index`` is its position in the ledger, and :meth:`Topic.read` gives its value.
+    """
 
     digest: str
     means: str
@@ -44,29 +51,29 @@ class InForce:
 
     @property
     def content(self) -> bytes:
-        """Its envelope. It can be large, so it is read only now."""
+        """The change's envelope. It can be large, so it is loaded on demand."""
         return self.load()
 
 
 class LedgerState(Protocol):
-    """The ledger up to one leaf. It has no clock and no settings, so all honest custodians judge alike."""
+    """The ledger's state up to one entry. It has no clock and no settings, so all honest custodians judge alike."""
 
     @property
     def cluster_id(self) -> str: ...
 
     @property
     def roster(self) -> Roster | None:
-        """The newest roster in the ledger. None before the first."""
+        """The newest roster in the ledger, or None before the first roster."""
 
     @property
     def time(self) -> int:
-        """The highest time in any change leaf so far, in unix seconds."""
+        """The highest time in the ledger entry of any change so far, in unix seconds."""
 
     def newest(self, topic: Topic) -> InForce | None: ...
 
 
 def value_of_topic(topic: Topic[T], state: LedgerState) -> T:
-    """The topic's newest value."""
+    """Return the topic's newest value."""
     return topic.read(state.newest(topic))
 
 
@@ -78,17 +85,23 @@ def roster_in_force(state: LedgerState) -> Roster:
 
 
 def verify_signed_declaration(content: bytes, kind: str, fingerprint: str, state: LedgerState) -> Bulletin:
-    """A small change that this custodian of the ledger's newest roster has signed. Raises ``TOO_LARGE``, ``ROSTER``,
-    and as :func:`verify_bulletin`."""
+    """Verify that this custodian of the ledger's newest roster has signed a declaration.
+
+    Raises ``TOO_LARGE``, ``ROSTER``, and as :func:`verify_bulletin`.
+    """
     if len(content) > _MAX_WORD:
         raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"{_MAX_WORD} bytes")
     roster = roster_in_force(state)
-    named = {each.id: each.identity for each in roster.custodians if each.identity.fingerprint == fingerprint}
+    signers = {
+        custodian.id: custodian.identity
+        for custodian in roster.custodians
+        if custodian.identity.fingerprint == fingerprint
+    }
     # The keys of a custodian that has left may be stolen.
-    if not named:
+    if not signers:
         raise StateError(Reason.ROSTER, "the ledger's newest roster has no such custodian", actual=fingerprint)
     # One custodian could speak for all others.
-    return verify_bulletin(content, kind, named, 1, cluster=roster.cluster)
+    return verify_bulletin(content, kind, signers, 1, cluster=roster.cluster)
 
 
 def require_predecessor(change: Bulletin, before: InForce | None) -> None:
@@ -106,7 +119,7 @@ def require_predecessor(change: Bulletin, before: InForce | None) -> None:
 
 
 def require_in_time(change: Bulletin, state: LedgerState) -> None:
-    """Raises :class:`RefusedError` (``EXPIRED``) if the change's last moment has passed."""
+    """Raises :class:`RefusedError` (``EXPIRED``) if the change's deadline has passed."""
     # Otherwise a coordinator could keep a change that was reported as failed, and enter it later.
     if change.last_moment and state.time > change.last_moment:
         raise RefusedError(

@@ -1,10 +1,10 @@
-"""Topics: the keys of the state that the ledger's changes build.
+"""Topics are the keys of the key-value state that the ledger's changes build.
 
 Invariants:
 
 - Each change belongs to one topic, and at most one change is in force in each.
-- A value is stored and stated as a short text. Only its topic's type reads that text. The empty text is the value of a
-  topic without a change.
+- A value is stored and stated as a short string, which only its topic parses. The empty string is the value of a topic
+  without a change.
 """
 
 from __future__ import annotations
@@ -34,22 +34,27 @@ class _Entry(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Topic(Generic[T]):
-    """A ``kind`` of thing, and its ``name`` if there are several. Only ``owner`` may change an owner's topic."""
+    """A key of the ledger's state: a ``kind``, and a ``name`` if the kind has several.
+
+    Only ``owner`` may change an owner's topic.
+    """
 
     kind: str
     name: str = ""
     owner: PublicIdentity | None = None
     parse: Callable[[str], T] = field(default=cast("Callable[[str], T]", str), kw_only=True, compare=False, repr=False)
-    """Reads what a rule wrote, or what a quorum states. Digests and fingerprints stay texts."""
+    """Parses the value that a rule wrote, or that a quorum states. Digests and fingerprints remain strings."""
 
     @property
     def tag(self) -> str:
-        """The topic's name in leaves and statements, in hex. The public knows only digests of owners' identities, so
-        it cannot guess the names in their topics."""
+        """The topic's name in ledger entries and statements, in hex.
+
+        The public knows only digests of owners' identities, so it cannot guess the names in their topics.
+        """
         return _tag(self.kind, self.name, b"" if self.owner is None else self.owner.to_bytes())
 
     def read(self, entry: _Entry | None) -> T:
-        """The value in an entry of this topic."""
+        """Return the value in an entry of this topic."""
         return self.parse("" if entry is None else entry.means)
 
 
@@ -59,15 +64,18 @@ def _tag(kind: str, name: str, owner: bytes) -> str:
 
 
 def number(text: str) -> int:
-    """The type of versions, epochs and unix times. It is 0 without a change."""
+    """Parse a version, an epoch or a unix time. A topic without a change has the value 0."""
     return int(text or 0)
 
 
 def document_topic(kind: str, name: str = "") -> Topic[int]:
-    """The topic of a document that operators sign. Its value is the document's version."""
+    """Return the topic of a document that operators sign. Its value is the document's version."""
     return Topic(kind, name, parse=number)
 
 
 ROSTER: Final = document_topic("roster")
 UPGRADED: Final = Topic("upgraded", "roster")
-"""The mark of a cluster that began before its ledger decided. Only there can something exist without a change."""
+"""This derived entry is set in a cluster that began before its ledger recorded changes.
+
+Only in such a cluster can something exist without a change.
+"""

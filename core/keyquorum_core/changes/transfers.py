@@ -1,9 +1,11 @@
-"""How an owner's name passes to an heir, with its data sets, grants and services (docs/spec/transfer.md).
+"""The changes that pass an owner's name, with its data sets, grants and services, to a new owner
+(docs/spec/transfer.md).
 
 Keys and digests depend on the name and on the identity that sealed the data, so both stay as they are. A transfer only
-*retires* an identity, and names the owner that acts in its place from then on. That owner must accept it.
+*retires* an identity, and names the owner that acts in its place from then on. That owner must accept it, and a waiting
+period must pass. Successive transfers form a *chain*, in which each transfer is a *step*.
 
-Each rule that follows transfers is a :data:`Walk`. So it is the same for a custodian, which has the ledger, and for a
+Each rule that follows a chain is a :data:`Walk`. So the same code runs in a custodian, which has the ledger, and in a
 client or coordinator, which asks a quorum.
 """
 
@@ -47,33 +49,35 @@ KIND: Final = "transfer"
 ACCEPTANCE: Final = "acceptance"
 _MAX_ENVELOPE: Final = 1 << 20
 _MAX_ACCEPTANCE: Final = 32 << 10
-"""It needs only one identity and one signature."""
+"""The limit is small because an acceptance needs only one identity and one signature."""
 
 _T = TypeVar("_T")
 Walk: TypeAlias = Generator[Topic, str, _T]
-"""Yields each mark that it needs, and is sent its meaning, which is empty if the mark is not set. :func:`follow` and
-:func:`follow_stated` run it."""
+"""A generator that yields each topic that it needs, and is sent its value, which is empty if the topic is not set.
+
+:func:`follow` and :func:`follow_stated` run it.
+"""
 
 
 def transfer_topic(fingerprint: str) -> Topic:
-    """The topic with the transfers of an identity. Only its newest change can wait."""
+    """Return the topic with the transfers of an identity. Only its newest change can wait."""
     return Topic(KIND, fingerprint)
 
 
 def acceptance_topic(digest: str) -> Topic:
-    """The topic in which the heir accepts the transfer with this digest."""
+    """Return the topic in which the new owner accepts the transfer with this digest."""
     return Topic(ACCEPTANCE, digest)
 
 
 @lru_cache(maxsize=256)  # each release asks about its owner
 def retired(fingerprint: str) -> Topic[CompletedTransfer | None]:
-    """The mark of an identity whose transfer has taken effect."""
+    """Return the derived entry of an identity whose transfer has taken effect."""
     return Topic("retired", fingerprint, parse=CompletedTransfer.parse)
 
 
 @lru_cache(maxsize=256)
 def transferred(name: str) -> Topic[str]:
-    """The mark that means the identity from which the steps lead to the owner that controls this name."""
+    """Return the derived entry with the fingerprint at which the chain to this name's present owner begins."""
     return Topic("transferred", name)
 
 
@@ -93,17 +97,22 @@ class TransferChain(NamedTuple):
 
 
 def displaced(fingerprint: str) -> Topic[TransferChain]:
-    """The mark of the chain that this identity's own has replaced in the mark :func:`transferred`, as it was then."""
+    """Return the derived entry that records which chain this identity's chain replaced in :func:`transferred`, as it
+    was then.
+    """
     return Topic("displaced", fingerprint, parse=TransferChain.parse)
 
 
 def recovered(name: str) -> Topic:
-    """The mark of the last transfer of this name that operators ordered."""
+    """Return the derived entry of the last transfer of this name that operators ordered."""
     return Topic("recovered", name)
 
 
 def new_owners_name(fingerprint: str) -> Topic[str]:
-    """The mark that means the own name under which this identity has inherited. No transfer gives it another one."""
+    """Return the derived entry with the name under which this identity has inherited.
+
+    No transfer can give it another name of its own.
+    """
     return Topic("heir", fingerprint)
 
 
@@ -132,11 +141,12 @@ def _value(topic: Topic[_T]) -> Walk[_T]:
 
 
 def walk_steps(fingerprint: str) -> Walk[list[CompletedTransfer]]:
-    """The transfers that lead from this identity to the one that acts for it now. Raises ``STATE``."""
+    """Return the transfers that lead from this identity to the one that acts for it now. Raises ``STATE``."""
     steps: list[CompletedTransfer] = []
     seen = {fingerprint}
     while step := (yield from _value(retired(fingerprint))):
-        # One ledger has no heir with two names and no circle, but a custodian can also keep marks from a lost one.
+        # Within one ledger, a new owner has one name and chains have no cycles. But a custodian can also retain entries
+        # from a lost log.
         if steps and steps[-1].heir != step.owner:
             raise RefusedError(Reason.STATE, f"the new owner {steps[-1].heir} has retired as {step.owner}")
         steps.append(step)
@@ -147,68 +157,79 @@ def walk_steps(fingerprint: str) -> Walk[list[CompletedTransfer]]:
 
 
 def walk_holders(name: str, heir: str = "", *, of_any_heir: bool = False) -> Walk[list[list[str]]]:
-    """For each chain of this name, the fingerprints that had the name when they were retired. Both have the latest
-    first. Without ``of_any_heir``, a chain must end at ``heir``, by default where the present one does.
-    Raises ``STATE``."""
-    chains, holders = dict[str, list[str]](), set[str]()
-    first, last = (yield transferred(name)), ""
-    while first and first not in chains:  # marks from a lost log can form a circle
+    """Return, for each chain of this name, the fingerprints that held the name when they were retired.
+
+    Chains and fingerprints are ordered latest first. Without ``of_any_heir``, a chain must end at ``heir``, which
+    defaults to the end of the present chain. Raises ``STATE``.
+    """
+    chains = dict[str, list[str]]()
+    holders = set[str]()
+    first = yield transferred(name)
+    last = ""
+    while first and first not in chains:  # entries from a lost log can form a cycle
         steps = yield from walk_steps(first)
-        chain = [first, *(each.heir_fingerprint for each in steps)]
+        chain = [first, *(step.heir_fingerprint for step in steps)]
         if not chains:
             holders.update(chain[:-1])
-        # An heir that has lost the name could go on signing under it, and then hand itself to the new heir.
+        # An owner that has inherited the name and then lost it could go on signing under it, and then transfer itself
+        # to the name's next owner.
         elif last in chain:
             holders.update(chain[: chain.index(last)])
-        else:  # the mark is from a lost log, which had other steps
+        else:  # the derived entry is from a lost log, which had other steps
             holders.add(first)
         chains[first] = chain
         first, last = yield from _value(displaced(first))
-    found = list(chains.values())
-    # The name's heir has inherited nothing from a chain that ends elsewhere.
+    matching_chains = list(chains.values())
+    # The name's new owner has inherited nothing from a chain that ends elsewhere.
     if not of_any_heir:
-        found = [chain for chain in found if chain[-1] == (heir or found[0][-1])]
-    return [[each for each in reversed(chain[:-1]) if each in holders] for chain in found]
+        matching_chains = [chain for chain in matching_chains if chain[-1] == (heir or matching_chains[0][-1])]
+    return [
+        [fingerprint for fingerprint in reversed(chain[:-1]) if fingerprint in holders] for chain in matching_chains
+    ]
 
 
 def walk_previous_owners(name: str, heir: str) -> Walk[list[str]]:
-    """The fingerprints before ``heir`` in the chains of this name. Use them only to restrict, because some may have
-    lost the name before they were retired. Raises ``STATE``."""
+    """Return the fingerprints before ``heir`` in the chains of this name.
+
+    Use them only to restrict, because some may have lost the name before they were retired. Raises ``STATE``.
+    """
     previous_owners = list[str]()
     for holders in filter(None, (yield from walk_holders(name, of_any_heir=True))):
         steps = yield from walk_steps(holders[-1])
-        chain = [holders[-1], *(each.heir_fingerprint for each in steps)]
+        chain = [holders[-1], *(step.heir_fingerprint for step in steps)]
         if heir in chain:
             previous_owners += chain[: chain.index(heir)]
     return list(dict.fromkeys(previous_owners))
 
 
 def walk_inheritance(name: str, fingerprint: str) -> Walk[list[CompletedTransfer]]:
-    """The transfers that pass on what this identity has signed under this name. There are none unless it had the name
-    when it was retired. Raises ``STATE``."""
+    """Return the transfers that pass on what this identity has signed under this name.
+
+    There are none unless it had the name when it was retired. Raises ``STATE``.
+    """
     steps = yield from walk_steps(fingerprint)
     if not steps or steps[0].owner == name:
         return steps
     chains = yield from walk_holders(name)
     # Any owner can sign under another name, and then hand itself to the owner of that name.
-    if all(fingerprint not in each for each in chains):  # check
+    if all(fingerprint not in chain for chain in chains):  # check
         return []
     return steps
 
 
 def follow(walk: Walk[_T], look_up: Callable[[Topic], InForce | None]) -> _T:
-    """The result of a walk through a ledger."""
+    """Run a walk against a ledger, and return its result."""
     try:
         topic = next(walk)
         while True:
-            mark = look_up(topic)
-            topic = walk.send("" if mark is None else mark.means)
+            entry = look_up(topic)
+            topic = walk.send("" if entry is None else entry.means)
     except StopIteration as end:
         return cast("_T", end.value)
 
 
 async def follow_stated(walk: Walk[_T], value_of_topic: Callable[[Topic], Awaitable[str]]) -> _T:
-    """The result of a walk through what a quorum states."""
+    """Run a walk against the values that a quorum states, and return its result."""
     try:
         topic = next(walk)
         while True:
@@ -218,16 +239,16 @@ async def follow_stated(walk: Walk[_T], value_of_topic: Callable[[Topic], Awaita
 
 
 def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[CompletedTransfer, InForce]]:
-    """The result of :func:`walk_steps` in a ledger, each step with its mark."""
-    marks: list[InForce] = []
+    """Return the result of :func:`walk_steps` in a ledger, each step with its derived entry."""
+    entries: list[InForce] = []
 
     def noting(topic: Topic) -> InForce | None:
-        if (mark := look_up(topic)) is not None:
-            marks.append(mark)
-        return mark
+        if (entry := look_up(topic)) is not None:
+            entries.append(entry)
+        return entry
 
     steps = follow(walk_steps(fingerprint), noting)
-    return list(zip(steps, marks, strict=True))
+    return list(zip(steps, entries, strict=True))
 
 
 def retired_error(step: CompletedTransfer) -> RefusedError:
@@ -246,7 +267,7 @@ def require_in_control(identity: PublicIdentity, signer: PublicIdentity, state: 
     # Someone who has left still has the old key.
     if steps and signer.fingerprint != steps[-1][0].heir_fingerprint:
         raise retired_error(steps[-1][0])
-    # Anyone could call itself an heir.
+    # Anyone could call itself a new owner.
     if not steps and signer != identity:
         raise RefusedError(Reason.UNKNOWN_OWNER, "the signer is not this name's new owner", actual=signer.fingerprint)
     require_not_revoked(signer.fingerprint, state)
@@ -254,8 +275,11 @@ def require_in_control(identity: PublicIdentity, signer: PublicIdentity, state: 
 
 @dataclass(frozen=True, slots=True)
 class OwnerTransfer:
-    """``identity``, which has the name ``owner``, retires in favour of an heir. Without an heir, this only cancels the
-    transfer that waits. Raises :class:`MalformedError` for invalid values."""
+    """The transfer in which ``identity``, which has the name ``owner``, retires in favour of a new owner.
+
+    Without a new owner, it only cancels the transfer that is waiting. Raises :class:`MalformedError` for invalid
+    values.
+    """
 
     owner: Annotated[str, text(PRINCIPAL)]
     identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
@@ -282,14 +306,14 @@ class OwnerTransfer:
 
     @property
     def names(self) -> dict[str, str]:
-        """The own names of the identity that retires and of the heir, by fingerprint. A cancellation has none."""
+        """The own names of the identity that retires and of the new owner, by fingerprint. A cancellation has none."""
         return {self.identity.fingerprint: self.owner, self.heir_fingerprint: self.heir} if self.heir else {}
 
     def require_names(self, look_up: Callable[[Topic], InForce | StatedChange | None]) -> None:
         """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) if one of the two has inherited under another name."""
         for fingerprint, name in self.names.items():
             inherited_as = new_owners_name(fingerprint).read(look_up(new_owners_name(fingerprint)))
-            # An heir could lose its name, join under another, and take the first from its next owner by a transfer.
+            # A new owner could lose its name, join under another, and take the first from its next owner by a transfer.
             if inherited_as not in ("", name):
                 raise RefusedError(
                     Reason.UNKNOWN_OWNER,
@@ -300,64 +324,68 @@ class OwnerTransfer:
 
     @staticmethod
     def read(change: Bulletin) -> OwnerTransfer:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
+        """Parse the body without verifying its signatures. Raises :class:`MalformedError`."""
         return read_members(OwnerTransfer, Fields(dict(change.body), KIND))
 
     def change(self, roster: Roster, now: int, replaces: str = "", last_moment: int = 0) -> Bulletin:
-        """The change to sign. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
+        """Return the change to sign. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
         place = {"cluster_id": roster.cluster_id, "replaces": replaces, "last_moment": last_moment}
         return Bulletin(roster.cluster, KIND, 1, now, max(now + 1, last_moment), write_members(self), **place)  # type: ignore[arg-type]
 
     def words(self) -> str:
-        """The transfer as a phrase."""
-        giver = f"{self.owner} ({self.identity.fingerprint[:16]})"
+        """Describe the transfer in a phrase."""
+        previous_owner = f"{self.owner} ({self.identity.fingerprint[:16]})"
         if not self.heir:
-            return f"the cancellation of the transfer of {giver}"
+            return f"the cancellation of the transfer of {previous_owner}"
         by = "the operators'" if self.by_operators else "the owner's"
-        return f"{by} transfer of {giver} to {self.heir} ({self.heir_fingerprint[:16]})"
+        return f"{by} transfer of {previous_owner} to {self.heir} ({self.heir_fingerprint[:16]})"
 
 
 def open_transfer(content: bytes, roster: Roster) -> tuple[Bulletin, OwnerTransfer]:
-    """Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    """Verify the signatures of a transfer. Raises :class:`MalformedError` and ``SIGNATURE…``."""
     if len(content) > _MAX_ENVELOPE:
         raise MalformedError(Reason.TOO_LARGE, "the transfer is too large", expected=f"at most {_MAX_ENVELOPE} bytes")
-    found = OwnerTransfer.read(peek_bulletin(content))
-    signers, threshold = {found.owner: found.identity}, 1
-    if found.by_operators:
-        signers, threshold = dict(roster.operator_identities()), roster.operator_threshold
+    transfer = OwnerTransfer.read(peek_bulletin(content))
+    signers = {transfer.owner: transfer.identity}
+    threshold = 1
+    if transfer.by_operators:
+        signers = dict(roster.operator_identities())
+        threshold = roster.operator_threshold
     # Anyone could give another owner's data away.
-    return verify_bulletin(content, KIND, signers, threshold, cluster=roster.cluster), found
+    return verify_bulletin(content, KIND, signers, threshold, cluster=roster.cluster), transfer
 
 
 def judge_transfer(content: bytes, state: LedgerState) -> Effect:
-    """The rule for transfers."""
-    change, found = open_transfer(content, roster_in_force(state))
-    own, before = found.identity.fingerprint, state.newest(found.topic)
-    # An identity has one heir, for good.
-    if step := value_of_topic(retired(own), state):
+    """A valid transfer cancels the one that is waiting. If it names a new owner, it begins its own waiting period."""
+    change, transfer = open_transfer(content, roster_in_force(state))
+    fingerprint = transfer.identity.fingerprint
+    predecessor = state.newest(transfer.topic)
+    # An identity can be transferred only once.
+    if step := value_of_topic(retired(fingerprint), state):
         raise retired_error(step)
-    if not found.by_operators:
+    if not transfer.by_operators:
         # A thief could undo the operators' transfer, or make one of its own.
-        require_not_revoked(own, state)
-    marks = {} if before is None else waiting.cancel(before.digest, state)
+        require_not_revoked(fingerprint, state)
+    derived = {} if predecessor is None else waiting.cancel(predecessor.digest, state)
     # A cancellation needs no predecessor and never expires, so its signer needs nothing from the coordinator.
-    if not found.heir:
-        return Effect(found.topic, change.digest, marks=marks)
-    require_predecessor(change, before)
+    if not transfer.heir:
+        return Effect(transfer.topic, change.digest, marks=derived)
+    require_predecessor(change, predecessor)
     require_in_time(change, state)
     # The data would go to a key that is stolen, or that no longer counts.
-    require_not_revoked(found.heir_fingerprint, state)
-    if step := value_of_topic(retired(found.heir_fingerprint), state):
+    require_not_revoked(transfer.heir_fingerprint, state)
+    if step := value_of_topic(retired(transfer.heir_fingerprint), state):
         raise retired_error(step)
-    found.require_names(state.newest)
-    signed_for = (found.heir_fingerprint,) if found.by_operators else (found.heir_fingerprint, own)
-    return Effect(found.topic, change.digest, marks=marks | waiting.begin(change.digest, *signed_for))
+    transfer.require_names(state.newest)
+    signed_for = (transfer.heir_fingerprint,) if transfer.by_operators else (transfer.heir_fingerprint, fingerprint)
+    return Effect(transfer.topic, change.digest, marks=derived | waiting.begin(change.digest, *signed_for))
 
 
 @dataclass(frozen=True, slots=True)
 class Acceptance:
-    """``identity``, which has the name ``owner``, agrees to be the heir in the transfer with the digest ``transfer``.
-    Raises :class:`MalformedError` for invalid values."""
+    """``identity``, which has the name ``owner``, agrees to be the new owner in the transfer with the digest
+    ``transfer``. Raises :class:`MalformedError` for invalid values.
+    """
 
     owner: Annotated[str, text(PRINCIPAL)]
     identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
@@ -372,115 +400,127 @@ class Acceptance:
 
     @staticmethod
     def read(change: Bulletin) -> Acceptance:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
+        """Parse the body without verifying its signatures. Raises :class:`MalformedError`."""
         return read_members(Acceptance, Fields(dict(change.body), ACCEPTANCE))
 
     def change(self, roster: Roster, now: int, last_moment: int = 0) -> Bulletin:
-        """The change to sign. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
-        end, body = max(now + 1, last_moment), write_members(self)
+        """Return the change to sign. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
+        end = max(now + 1, last_moment)
+        body = write_members(self)
         return Bulletin(
             roster.cluster, ACCEPTANCE, 1, now, end, body, cluster_id=roster.cluster_id, last_moment=last_moment
         )
 
 
 def open_acceptance(content: bytes, roster: Roster) -> tuple[Bulletin, Acceptance]:
-    """Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    """Verify the signature of an acceptance. Raises :class:`MalformedError` and ``SIGNATURE…``."""
     if len(content) > _MAX_ACCEPTANCE:
         raise MalformedError(
             Reason.TOO_LARGE, "the acceptance is too large", expected=f"at most {_MAX_ACCEPTANCE} bytes"
         )
-    found = Acceptance.read(peek_bulletin(content))
-    # The giver could write the heir's identity into a change of its own.
-    return verify_bulletin(content, ACCEPTANCE, {found.owner: found.identity}, 1, cluster=roster.cluster), found
+    acceptance = Acceptance.read(peek_bulletin(content))
+    # The previous owner could write the new owner's identity into a change of its own.
+    return verify_bulletin(
+        content, ACCEPTANCE, {acceptance.owner: acceptance.identity}, 1, cluster=roster.cluster
+    ), acceptance
 
 
 def judge_acceptance(content: bytes, state: LedgerState) -> Effect:
-    """The rule for acceptances."""
-    change, found = open_acceptance(content, roster_in_force(state))
-    mark = waiting.waiting(found.transfer, state)
-    # A revoked heir has no say: its revocation has cancelled the transfer.
-    if mark is None or (waits := peek_bulletin(mark.content)).kind != KIND:
-        raise StateError(Reason.STATE, "no such transfer waits", actual=found.transfer)
-    offered = OwnerTransfer.read(waits)
-    # The giver could accept with keys of its own.
-    if (found.owner, found.identity.fingerprint) != (offered.heir, offered.heir_fingerprint):
+    """An acceptance is valid if the new owner has signed it, and the transfer is still waiting."""
+    change, acceptance = open_acceptance(content, roster_in_force(state))
+    waiting_entry = waiting.waiting(acceptance.transfer, state)
+    # A revoked new owner cannot accept, because its revocation has cancelled the transfer.
+    if waiting_entry is None or (waiting_change := peek_bulletin(waiting_entry.content)).kind != KIND:
+        raise StateError(Reason.STATE, "no such transfer waits", actual=acceptance.transfer)
+    offered = OwnerTransfer.read(waiting_change)
+    # The previous owner could accept with keys of its own.
+    if (acceptance.owner, acceptance.identity.fingerprint) != (offered.heir, offered.heir_fingerprint):
         raise RefusedError(Reason.UNKNOWN_OWNER, "only the new owner can accept a transfer", expected=offered.heir)
     require_in_time(change, state)
-    return Effect(found.topic, change.digest)
+    return Effect(acceptance.topic, change.digest)
 
 
 def require_accepted(transfer: Bulletin, look_up: Callable[[Topic], InForce | None]) -> None:
-    """Raises :class:`StateError` (``STATE``) while the heir has not accepted this transfer."""
+    """Raises :class:`StateError` (``STATE``) while the new owner has not accepted this transfer."""
     if look_up(acceptance_topic(transfer.digest)) is None:
         raise StateError(Reason.STATE, "the new owner must accept it first", actual=transfer.digest)
 
 
 def end_period(change: Bulletin, state: LedgerState) -> dict[Topic, str] | None:
-    """As :func:`take_effect`, but None if the transfer's signers could no longer order it."""
-    marks, began = take_effect(change, state), waiting.waiting(change.digest, state)
+    """Like :func:`take_effect`, but return None if the transfer's signers could no longer order it."""
+    derived = take_effect(change, state)
+    began = waiting.waiting(change.digest, state)
     if began is None:
         return None
     try:
-        # The coordinator could keep the custodians' words until the operators who have signed are replaced.
+        # The coordinator could keep the custodians' declarations until the operators who have signed are replaced.
         open_transfer(began.content, roster_in_force(state))
         if OwnerTransfer.read(change).by_operators:
             require_roster_not_revoked(state)
     except RefusedError:
         return None
-    lift = state.newest(revoked_roster(roster_in_force(state).digest))
-    # It could also keep them until the roster's revocation is lifted.
-    if OwnerTransfer.read(change).by_operators and lift is not None and lift.index > began.index:  # check
+    standing = state.newest(revoked_roster(roster_in_force(state).digest))
+    # The coordinator could also keep the declarations until the roster is reinstated.
+    if OwnerTransfer.read(change).by_operators and standing is not None and standing.index > began.index:  # check
         return None
-    return marks
+    return derived
 
 
 def take_effect(change: Bulletin, state: LedgerState) -> dict[Topic, str] | None:
-    """The marks of a transfer whose waiting period is over. Raises as :func:`require_accepted`."""
-    # An owner could name any other one as its heir, so that its grants and services outlast its own revocation.
+    """Return the derived entries of a transfer whose waiting period is over, or None if it can no longer take effect.
+
+    Raises the errors of :func:`require_accepted`.
+    """
+    # An owner could name any other owner as its successor, so that its grants and services outlast its own revocation.
     require_accepted(change, state.newest)
-    found = OwnerTransfer.read(change)
-    own = found.identity.fingerprint
+    transfer = OwnerTransfer.read(change)
+    fingerprint = transfer.identity.fingerprint
     # Two owners could name each other at the same time.
-    if state.newest(retired(found.heir_fingerprint)) is not None:  # check
+    if state.newest(retired(transfer.heir_fingerprint)) is not None:  # check
         return None
     # Two transfers could give one identity two names at the same time.
     try:
-        found.require_names(state.newest)
+        transfer.require_names(state.newest)
     except RefusedError:
         return None
-    began, given = state.newest(waiting.topic(change.digest)), (first_named(found.owner), renamed(found.owner))
-    is_given = began is not None and any(each.index > began.index for each in filter(None, map(state.newest, given)))
+    began = state.newest(waiting.topic(change.digest))
+    name_topics = (first_named(transfer.owner), renamed(transfer.owner))
+    was_reassigned = began is not None and any(
+        entry.index > began.index for entry in filter(None, map(state.newest, name_topics))
+    )
     # The coordinator could keep what custodians have signed until another owner has the name, and has used its keys.
-    if is_given and found.heir != found.owner:  # check
+    if was_reassigned and transfer.heir != transfer.owner:  # check
         return None
-    marks: dict[Topic, str] = {retired(own): str(found.step)}
-    marks[new_owners_name(found.heir_fingerprint)] = found.heir
-    first = value_of_topic(transferred(found.owner), state)
-    steps = steps_from(first, state.newest) if first else []
+    derived: dict[Topic, str] = {retired(fingerprint): str(transfer.step)}
+    derived[new_owners_name(transfer.heir_fingerprint)] = transfer.heir
+    chain_start = value_of_topic(transferred(transfer.owner), state)
+    steps = steps_from(chain_start, state.newest) if chain_start else []
     # A second transfer must not hide that operators ordered an earlier one.
-    if all(step.heir_fingerprint != own for step, _ in steps):
+    if all(step.heir_fingerprint != fingerprint for step, _ in steps):
         # The coordinator could keep a former owner's transfer until a later owner has passed the name on.
-        if first and began and _is_overtaken(found, began.index, first, state):  # check
+        if chain_start and began and _is_overtaken(transfer, began.index, chain_start, state):  # check
             return None
-        marks[transferred(found.owner)] = own
-        # The grants and services of the earlier chain go on, so their heir must be able to find them.
-        if first:
-            marks[displaced(own)] = str(TransferChain(first, steps[-1][0].heir_fingerprint))
-    if found.by_operators:
-        marks[recovered(found.owner)] = ""
-    return marks
+        derived[transferred(transfer.owner)] = fingerprint
+        # The grants and services of the earlier chain go on, so their new owner must be able to find them.
+        if chain_start:
+            derived[displaced(fingerprint)] = str(TransferChain(chain_start, steps[-1][0].heir_fingerprint))
+    if transfer.by_operators:
+        derived[recovered(transfer.owner)] = ""
+    return derived
 
 
 def _is_overtaken(transfer: OwnerTransfer, began: int, first: str, state: LedgerState) -> bool:
-    """Whether the chain from ``first``, or one that it has displaced, has a transfer that began later and ends at
-    another heir."""
+    """Return whether the chain from ``first``, or one that it has displaced, has a transfer that began later and ends
+    at another new owner.
+    """
     until = ""
     while first:
         *previous_owners, last = first, *(step.heir_fingerprint for step, _ in steps_from(first, state.newest))
-        # An heir that has lost the name could cancel its transfers with one of its own name.
+        # An owner that has inherited the name and then lost it could cancel the name's transfers with a transfer of its
+        # own name.
         holders = previous_owners[: previous_owners.index(until)] if until in previous_owners else previous_owners
-        signed = filter(None, (state.newest(transfer_topic(each)) for each in holders))
-        if last != transfer.heir_fingerprint and any(each.index > began for each in signed):
+        signed_transfers = filter(None, (state.newest(transfer_topic(holder)) for holder in holders))
+        if last != transfer.heir_fingerprint and any(entry.index > began for entry in signed_transfers):
             return True
         first, until = value_of_topic(displaced(first), state)
     return False

@@ -1,8 +1,9 @@
 """Changes that take effect only after a public waiting period (docs/spec/changes.md, "Waiting periods").
 
-The coordinator chooses the ledger's time, so that time cannot end a period. Each custodian counts the period by its own
-clock, and then says so in a change of its own. The period is over when the ledger has those of a quorum. So its end has
-one position in the ledger, before or after any cancellation, and is the same at a new or restored custodian.
+The coordinator chooses the ledger's time, so that time cannot end a period. Each custodian measures the period with its
+own clock, and then signs a declaration that it has passed. The period is over when the ledger contains the declarations
+of a quorum. So its end has one position in the ledger, before or after any cancellation, and is the same at a new or
+restored custodian.
 """
 
 from __future__ import annotations
@@ -27,8 +28,10 @@ CANCELLED: Final = "cancelled"
 _WAITING: Final = "waiting"
 
 Ending = Callable[[Bulletin, LedgerState], Mapping[Topic, str] | None]
-"""Returns the marks that a change sets when its period is over, or None if it can no longer take effect. Raises
-an error if the period cannot end yet."""
+"""Returns the derived entries that a change sets when its period is over, or None if it can no longer take effect.
+
+Raises an error if the period cannot end yet.
+"""
 
 
 class Period(NamedTuple):
@@ -47,7 +50,7 @@ class Period(NamedTuple):
 
     @property
     def is_over(self) -> bool:
-        """Whether the change has taken effect."""
+        """Return whether the change has taken effect."""
         return self.state == OVER
 
     @property
@@ -56,35 +59,39 @@ class Period(NamedTuple):
 
 
 def topic(digest: str) -> Topic[Period]:
-    """The mark with the waiting period of the change with this digest."""
+    """Return the derived entry with the waiting period of the change with this digest."""
     return Topic(_WAITING, digest, parse=Period.parse)
 
 
 def begin(digest: str, *fingerprints: str) -> dict[Topic, str]:
-    """The marks with which a change begins to wait. Revoking one of these owners, at most three, cancels it."""
+    """Return the derived entries with which a change begins to wait.
+
+    Revoking one of these owners, at most three, cancels it.
+    """
     return {topic(digest): str(Period(_WAITING, fingerprints))}
 
 
 def cancel(digest: str, state: LedgerState) -> dict[Topic, str]:
-    """The marks that cancel a change. There are none unless it waits."""
+    """Return the derived entries that cancel a change. There are none unless it waits."""
     return {} if waiting(digest, state) is None else {topic(digest): CANCELLED}
 
 
 def waiting(digest: str, state: LedgerState) -> InForce | None:
-    """The change with this digest, if it still waits."""
-    mark = state.newest(topic(digest))
-    if mark is None:
+    """Return the change with this digest, if it still waits."""
+    entry = state.newest(topic(digest))
+    if entry is None:
         return None
-    period = topic(digest).read(mark)
-    # A thief's change must stay cancelled, also when the revocation is lifted.
-    revocations = (state.newest(revoked(each)) for each in period.owners)
-    is_stopped = any(each is not None and each.index > mark.index for each in revocations)
-    return mark if period.state == _WAITING and not is_stopped else None
+    period = topic(digest).read(entry)
+    # A thief's change must stay cancelled, even after the owner is reinstated.
+    revocations = (state.newest(revoked(owner)) for owner in period.owners)
+    is_stopped = any(revocation is not None and revocation.index > entry.index for revocation in revocations)
+    return entry if period.state == _WAITING and not is_stopped else None
 
 
 @dataclass(frozen=True, slots=True)
 class Waited:
-    """The custodian with the fingerprint ``custodian`` has counted the whole period of the change ``change``."""
+    """The custodian with the fingerprint ``custodian`` declares that the whole waiting period of ``change`` has
+    passed."""
 
     change: Sha256
     custodian: Sha256
@@ -98,29 +105,37 @@ class Waited:
 
     @staticmethod
     def read(change: Bulletin) -> Waited:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
+        """Parse the body without verifying its signatures. Raises :class:`MalformedError`."""
         return read_members(Waited, Fields(dict(change.body), KIND))
 
     def sign(self, custodian: Identity, roster: Roster, now: int) -> bytes:
-        """A DSSE envelope."""
+        """Return the signed change as a DSSE envelope."""
         change = Bulletin(roster.cluster, KIND, 1, now, now + 1, write_members(self), cluster_id=roster.cluster_id)
         return sign_bulletin(change, [custodian])
 
 
 def judge_waited(content: bytes, state: LedgerState, endings: Mapping[str, Ending]) -> Effect:
-    """The rule for these changes. ``endings`` has an entry for each kind that sets marks at the end of its period."""
-    roster, said = roster_in_force(state), Waited.read(peek_bulletin(content))
-    change = verify_signed_declaration(content, KIND, said.custodian, state)
-    mark = waiting(said.change, state)
+    """A declaration is valid while its change waits, and the one that completes a quorum ends the period.
+
+    ``endings`` has a function for each kind of change that sets derived entries at that point.
+    """
+    roster = roster_in_force(state)
+    declaration = Waited.read(peek_bulletin(content))
+    change = verify_signed_declaration(content, KIND, declaration.custodian, state)
+    waiting_entry = waiting(declaration.change, state)
     # The coordinator could keep what custodians have signed, and enter it after a cancellation.
-    if mark is None:
-        raise StateError(Reason.STATE, "this change does not wait", actual=said.change)
-    words = {each.id: Waited(said.change, each.identity.fingerprint) for each in roster.custodians}
-    counted = {name for name, word in words.items() if word == said or state.newest(word.topic)}
+    if waiting_entry is None:
+        raise StateError(Reason.STATE, "this change does not wait", actual=declaration.change)
+    declarations = {
+        custodian.id: Waited(declaration.change, custodian.identity.fingerprint) for custodian in roster.custodians
+    }
+    declared_by = {
+        name for name, expected in declarations.items() if expected == declaration or state.newest(expected.topic)
+    }
     # Custodians that are no quorum could lie about their clocks.
-    if not roster.quorum_of().is_qualified(counted):  # check
-        return Effect(said.topic, change.digest)
-    waited = peek_bulletin(mark.content)
-    marks = endings[waited.kind](waited, state) if waited.kind in endings else {}
-    outcome = CANCELLED if marks is None else OVER
-    return Effect(said.topic, change.digest, marks={**(marks or {}), topic(said.change): outcome})
+    if not roster.quorum_of().is_qualified(declared_by):  # check
+        return Effect(declaration.topic, change.digest)
+    waited = peek_bulletin(waiting_entry.content)
+    derived = endings[waited.kind](waited, state) if waited.kind in endings else {}
+    outcome = CANCELLED if derived is None else OVER
+    return Effect(declaration.topic, change.digest, marks={**(derived or {}), topic(declaration.change): outcome})

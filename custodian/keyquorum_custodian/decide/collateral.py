@@ -1,6 +1,7 @@
-"""Whose bundle of the vendors' revocations this custodian stores (docs/spec/collateral.md).
+"""Decides who may sign the bundle of the hardware vendors' revocations (docs/spec/collateral.md).
 
-Invariant: a signer counts only if its appointment is decided, and no view has another one that was never replaced.
+Invariant: a signer is accepted only if its appointment is committed, and no view contains another appointment that was
+never replaced.
 """
 
 from __future__ import annotations
@@ -13,13 +14,16 @@ from keyquorum_custodian.decide.views import Views
 
 
 def appointment_in(views: Views) -> InForce | None:
-    """The appointment that no log has replaced, whatever its version. Raises ``ROLLBACK`` if the logs disagree."""
+    """Return the appointment that no log has replaced, whatever its version.
+
+    Raises ``ROLLBACK`` if the logs disagree.
+    """
     topic = Topic(SIGNER.name)
-    if not (found := views.entries(topic)):
+    if not (appointments := views.entries(topic)):
         return None
-    replaced = {each.digest for log, _ in views.newest.log.logs() for each in log.all_of(topic)[:-1]}
-    standing = {each.digest: each for each in found if each.digest not in replaced}
-    # A continuation could lose an appointment, and take a stolen signer's withheld one in its place.
+    replaced = {appointment.digest for log, _ in views.newest.log.logs() for appointment in log.all_of(topic)[:-1]}
+    standing = {appointment.digest: appointment for appointment in appointments if appointment.digest not in replaced}
+    # A successor ledger could lose an appointment, and contain the withheld appointment of a stolen key in its place.
     if len(standing) != 1:
         raise RefusedError(
             Reason.ROLLBACK, "a lost ledger has another collateral signer, so the operators must appoint one again"
@@ -28,10 +32,12 @@ def appointment_in(views: Views) -> InForce | None:
 
 
 def committed_appointment(views: Views) -> InForce | None:
-    """As :func:`appointment_in`. Raises ``LEDGER_UNWITNESSED`` until it is decided: a stored bundle outlasts a fork."""
+    """Like :func:`appointment_in`, but raise ``LEDGER_UNWITNESSED`` until the appointment is committed, because a
+    stored bundle would outlast a fork.
+    """
     appointed = appointment_in(views)
-    decided = views.newest.decided(Topic(SIGNER.name))
-    if appointed is not None and (decided is None or decided.digest != appointed.digest):
+    committed = views.newest.decided(Topic(SIGNER.name))
+    if appointed is not None and (committed is None or committed.digest != appointed.digest):
         raise UnavailableError(
             Reason.LEDGER_UNWITNESSED,
             "the appointment of the collateral signer is not committed yet",

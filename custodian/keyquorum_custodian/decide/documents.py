@@ -1,13 +1,13 @@
-"""Which version of an operators' document is in force here, and which ones restrict beside it (docs/spec/bulletin.md).
+"""Decides which version of an operators' document is in force, and which others also restrict (docs/spec/bulletin.md).
 
 Invariants:
 
-- A version is accepted from one of two sources: the ledger, or a *pin*, which this custodian's admin has installed.
-  Both need the operators' signatures, and a higher version than the last accepted one.
-- A change in the ledger restricts from its leaf on. It permits only once it is decided and accepted.
-- A pin replaces only the changes from which it was made. Every later change restricts beside it.
-- Revocations accumulate: an entry counts until the list that lifts it is accepted.
-- Dates count only for a version that is accepted or decided.
+- A version is accepted from one of two sources: the ledger, or a *pin*, which is a document that this custodian's admin
+  has installed. Both need the operators' signatures, and a higher version than the last accepted one.
+- A change restricts as soon as it is in the ledger. It permits something only once it is committed and accepted.
+- A pin overrides only the changes on which it was based. Every later change restricts in addition to the pin.
+- Revocations accumulate: an entry applies until the custodian accepts the list that reinstates its subject.
+- A version's validity period is enforced only once it is accepted or committed.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ T = TypeVar("T", covariant=True)
 
 
 class DocumentSource(Enum):
-    """Who vouches for a document, beside its signers."""
+    """The party that vouches for a document, in addition to its signers."""
 
     PIN = auto()
-    """This custodian's admin. In a cluster without an oldest release, every document is a pin."""
+    """This custodian's admin. In a cluster without a minimum cluster version, every document is a pin."""
     LEDGER = auto()
     """The ledger, in which it is a valid change."""
 
@@ -83,42 +83,42 @@ _IsOlder = Callable[[Accepted[object], Sequence[str]], bool]
 
 @dataclass(slots=True)
 class Versions:
-    """What this custodian knows of one kind of document. ``signers`` must sign it. ``path`` is for messages."""
+    """What this custodian knows of one kind of document. ``signers`` must sign it, and ``path`` appears in messages."""
 
     kind: BulletinKind[object]
     signers: Operators
     path: str = ""
 
-    # What it has accepted.
+    # These fields describe what the custodian has accepted.
     version: int = 0
     digest: str = ""
     is_change: bool = False
     """Whether the last accepted version has a cluster id."""
     accepted: Accepted[Any] | None = None
-    """That version, if its signatures still count."""
+    """The last accepted version, if its signatures are still valid."""
     last: Accepted[Any] | None = None
-    """That version, if it can be read."""
+    """The last accepted version, if it can be parsed."""
     fallen: KeyquorumError | None = None
-    """Why its signatures no longer count."""
+    """The reason why its signatures are no longer valid."""
     pin: Pin = Pin()  # noqa: RUF009 - it is immutable
     early: str = ""
-    """The digest of the last change that was accepted without a decision. Only a restore does that."""
+    """The digest of the last change that was accepted before it was committed. That happens only after a restore."""
 
-    # What the ledger has.
+    # These fields describe what the ledger contains.
     expected: Sequence[Accepted[Any]] = ()
-    """The newest valid change, those that are kept from lost logs, undecided revocations, and the decided one."""
+    """The newest valid change, the changes retained from lost logs, pending revocations, and the committed change."""
     upcoming: Sequence[Accepted[Any]] = ()
-    """Those of them that are neither accepted nor overridden by a pin."""
+    """The changes in ``expected`` that are neither accepted nor overridden by a pin."""
     decided: str = ""
-    """The digest of the decided one."""
+    """The digest of the committed change."""
     replaced: int = 0
     """The highest version that the operators have replaced without naming this custodian."""
     next_signers: Operators | None = None
-    """Who must sign under a decided roster that is not installed."""
+    """The operators who must sign under a committed roster that is not installed yet."""
     is_older: _IsOlder = lambda *_: False
-    """Whether the ledger shows a change as one of these bases, or as an earlier one."""
+    """Says whether the ledger shows a change as one of these bases, or as an earlier change."""
     skipped: Callable[[int, int], Iterable[Accepted[object]]] = lambda *_: ()
-    """The decided changes between two versions, in the ledger's order."""
+    """Returns the committed changes between two versions, in the ledger's order."""
 
     @property
     def is_pinned(self) -> bool:
@@ -126,60 +126,61 @@ class Versions:
 
     @property
     def committed_upcoming(self) -> Accepted[Any] | None:
-        return next((each for each in self.upcoming if each.digest == self.decided), None)
+        return next((change for change in self.upcoming if change.digest == self.decided), None)
 
     @property
     def committed_successor(self) -> Accepted[Any] | None:
-        decided = self.committed_upcoming
-        return decided if decided is not None and decided.version > self.version else None
+        committed = self.committed_upcoming
+        return committed if committed is not None and committed.version > self.version else None
 
     def in_force(self, now: int) -> Accepted[Any] | None:
-        """The accepted version, or None if there never was one.
+        """Return the accepted version, or None if there never was one.
 
         Raises :class:`RefusedError` if it permits nothing now: ``EXPIRED``, ``NOT_YET_VALID``, ``SIGNATURE…``,
-        ``POLICY`` or ``LEDGER_UNWITNESSED``."""
+        ``POLICY`` or ``LEDGER_UNWITNESSED``.
+        """
         self.require_unended(now)
-        found = self.accepted
-        if found is None:
+        held = self.accepted
+        if held is None:
             if self.fallen is not None:
                 raise self.fallen
             return None
         # The coordinator could let a removed custodian return, and withhold the policy that names it again.
-        if found.version <= self.replaced:
+        if held.version <= self.replaced:
             raise RefusedError(
                 Reason.POLICY,
-                f"this custodian's {found.kind} (version {found.version}) was replaced for a roster without it",
+                f"this custodian's {held.kind} (version {held.version}) was replaced for a roster without it",
                 next_step="Ask the operators for a version that names this custodian: `keyquorum cluster apply`.",
             )
-        # The coordinator could show a withheld change in a false log. No decided one would restrict beside it.
+        # The coordinator could show a withheld change in a false log. No committed change would then restrict it.
         if self.is_change and not self.decided and self.early == self.digest:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
-                f"this custodian got its {found.kind} after a restore, and the ledger has not committed it",
-                next_step=f"If this lasts, ask the operators to sign a version above {found.version}.",
+                f"this custodian got its {held.kind} after a restore, and the ledger has not committed it",
+                next_step=f"If this lasts, ask the operators to sign a version above {held.version}.",
             )
         if self.next_signers is not None:
-            self._require_signed(found, self.next_signers)
-        if not found.issued_at <= now < found.expires_at:
-            early = now < found.issued_at
+            self._require_signed(held, self.next_signers)
+        if not held.issued_at <= now < held.expires_at:
+            early = now < held.issued_at
             raise RefusedError(
                 Reason.NOT_YET_VALID if early else Reason.EXPIRED,
-                f"this custodian's {found.kind} (version {found.version}) {'is not yet valid' if early else 'expired'}",
-                expected=f"a time {between(found.issued_at, found.expires_at)}",
+                f"this custodian's {held.kind} (version {held.version}) {'is not yet valid' if early else 'expired'}",
+                expected=f"a time {between(held.issued_at, held.expires_at)}",
                 actual=moment(now),
                 next_step="Check the clock of this machine." if early else "Ask the operators to sign a new version.",
             )
-        return found
+        return held
 
     def require_unended(self, now: int) -> None:
-        """Raises :class:`RefusedError` (``EXPIRED``) if a decided later version waits, and has expired."""
-        decided = self.committed_successor if self.upcoming else None
+        """Raises :class:`RefusedError` (``EXPIRED``) if a committed later version waits, and has expired."""
+        committed = self.committed_successor if self.upcoming else None
         # The coordinator could go on with the custodians whose review is late, after all others have stopped.
-        if decided is not None and now >= decided.expires_at:
+        if committed is not None and now >= committed.expires_at:
             raise RefusedError(
                 Reason.EXPIRED,
-                f"the ledger's {decided.kind} (version {decided.version}) expired",
-                expected=f"a time before {moment(decided.expires_at)}",
+                f"the ledger's {committed.kind} (version {committed.version}) expired",
+                expected=f"a time before {moment(committed.expires_at)}",
                 next_step="Ask the operators to sign a new version.",
             )
 
@@ -196,7 +197,7 @@ class Versions:
             )
 
     def missing(self) -> StateError:
-        """The error for a required document that never came."""
+        """Return the error for a required document that never came."""
         step = f"Put it at {self.path}, or run `keyquorum-custodian install`."
         if self.kind.name in ("reference-values", "inventory"):
             step = (
@@ -216,8 +217,8 @@ class Versions:
         """Note the changes that restrict. They are not stored, so a fork has no lasting effect."""
         self.expected = changes
         self.is_older = is_older
-        self.upcoming = [each for each in changes if each.digest != self.digest]  # also if the next line fails
-        self.upcoming = [each for each in self.upcoming if not self._is_overridden(each)]
+        self.upcoming = [change for change in changes if change.digest != self.digest]  # also if the next line fails
+        self.upcoming = [change for change in self.upcoming if not self._is_overridden(change)]
 
     def _is_overridden(self, change: Accepted[object]) -> bool:
         pinned = self.accepted
@@ -248,10 +249,10 @@ class Versions:
         *,
         early: bool,
     ) -> None:
-        """For a verified version that is not lower than the accepted one. Raises :class:`RefusedError`."""
+        """Check a verified version that is not lower than the accepted one. Raises :class:`RefusedError`."""
         if new.digest != self.digest:  # otherwise new operators have signed what this custodian had accepted
             self._check_origin(bulletin, source, cluster_id)
-        # A decided change replaces its predecessor even if it has expired since.
+        # A committed change replaces its predecessor even if it has expired since.
         is_committed = source is DocumentSource.LEDGER and not early
         bulletin.check_time(min(now, bulletin.expires_at - 1) if is_committed else now)
         if self.last is not None and new.version != self.version:
@@ -267,7 +268,7 @@ class Versions:
         self.expect(self.expected, self.is_older)
 
     def _check_origin(self, bulletin: Bulletin, source: DocumentSource, cluster_id: str) -> None:
-        """A new version was signed for this cluster, by people who knew what it replaces."""
+        """Check that a new version was signed for this cluster, by operators who knew what it replaces."""
         # Programs of release 0.2 write no id. Only this custodian's admin can vouch that such a file is ours.
         if source is DocumentSource.PIN and not bulletin.cluster_id:
             return
@@ -276,7 +277,7 @@ class Versions:
         if source is DocumentSource.LEDGER or self.kind is REVOCATIONS or not (bulletin.replaces and self.is_change):
             return
         # Its signers may have seen only the difference to an old version, and so undo a change that they never saw.
-        newest = [each.digest for each in self.expected[:1]]
+        newest = [change.digest for change in self.expected[:1]]
         if bulletin.replaces not in (self.digest, *newest) and bulletin.digest not in newest:
             raise RefusedError(
                 Reason.ROLLBACK,
@@ -287,16 +288,18 @@ class Versions:
             )
 
     def _require_follows(self, last: Accepted[object], new: Accepted[object]) -> None:
-        """Also passes if it does step by step, along the ledger's decided changes.
+        """Check that ``new`` follows ``last``, either directly or step by step along the ledger's committed changes.
 
-        A list need not keep a lift, so only one that this custodian has skipped may show why an entry is gone."""
+        A list need not repeat a reinstatement, so the reason why an entry is gone may be only in a list that this
+        custodian has skipped.
+        """
         try:
             self.kind.follows(last.value, new.value)
         except RefusedError:
             last = replace(last, version=self.version)
-            for each in self.skipped(self.version, new.version):
-                if each.version > last.version:
+            for skipped in self.skipped(self.version, new.version):
+                if skipped.version > last.version:
                     with contextlib.suppress(RefusedError):
-                        self.kind.follows(last.value, each.value)
-                        last = each
+                        self.kind.follows(last.value, skipped.value)
+                        last = skipped
             self.kind.follows(last.value, new.value)

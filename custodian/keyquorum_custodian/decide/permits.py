@@ -1,10 +1,10 @@
-"""What the checks give to :mod:`keyquorum_custodian.keys.seeds`, the one module that uses seeds.
+"""The permits that the checks give to :mod:`keyquorum_custodian.keys.seeds`, the only module that uses seeds.
 
 Invariants:
 
-- Only this package makes a permit. :meth:`Checks.permit` runs all checks of a release. The other two permits come from
+- Only this package issues a permit. :meth:`Checks.permit` runs all checks of a release. The other two permits come from
   the last check of their action, and each such function names the checks that its caller must run first.
-- A permit names all that may be computed. It is used at once, and is never stored.
+- A permit names everything that may be computed. It is used at once, and is never stored.
 """
 
 from __future__ import annotations
@@ -42,15 +42,15 @@ class ReleasePermit:
     data: Data
     recipient: bytes
     appraisal: Appraisal | None
-    """None if the recipient is the owner."""
+    """The appraisal of the worker's evidence, or None if the recipient is the owner."""
     leaf: ReleaseEntry
     leaf_hash: bytes
     decision: CedarDecision
     is_counted: bool
-    """Whether it counts for the owner's quota."""
+    """Whether the release counts towards the owner's quota."""
     now: int
     gives_contributions: bool = True
-    """False if the recipient may open ``data``, but may not have the key for ``context``."""
+    """False if the recipient may decrypt ``data``, but may not have the key for ``context``."""
 
 
 @dataclass(frozen=True, slots=True)

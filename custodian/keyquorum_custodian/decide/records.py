@@ -1,9 +1,10 @@
-"""What the checks know of this custodian's own epochs, ceremonies and approvals. The keystore has these records.
+"""What the checks know of this custodian's own epochs, ceremonies and approvals. The keystore stores these records.
 
 Invariants:
 
-- No record here has a seed.
-- An epoch is active, then retired, then destroyed, and never goes back. An erasure in any view ends it for good.
+- None of these records contains a seed.
+- An epoch is active, then retired, then destroyed, and never returns to an earlier state. It is unusable as soon as any
+  view contains its erasure.
 """
 
 from __future__ import annotations
@@ -93,7 +94,10 @@ class Epoch(Protocol):
 
 
 class EpochWithSeeds(Epoch, Protocol):
-    """An epoch whose seeds this custodian has. ``indices`` name them. ``absent`` missed its ceremony."""
+    """An epoch whose seeds this custodian holds.
+
+    ``indices`` identify the seeds, and the custodians in ``absent`` missed its ceremony.
+    """
 
     suite: str
     retired_at: int | None
@@ -105,7 +109,7 @@ class EpochWithSeeds(Epoch, Protocol):
 
 class HeldEpochs(Protocol):
     def active(self, key_id: str, epoch: int) -> EpochWithSeeds:
-        """An epoch that is active or retired. Raises ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
+        """Return an epoch that is active or retired. Raises ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
 
     def of(self, key_id: str) -> tuple[EpochWithSeeds, ...]: ...
     def all(self) -> Iterable[EpochWithSeeds]: ...
@@ -113,7 +117,10 @@ class HeldEpochs(Protocol):
 
 
 class RestoreStatus(Protocol):
-    """Whether this custodian came from a backup. It then acts only once the others have said what it has missed."""
+    """Says whether this custodian was restored from a backup.
+
+    If so, it acts only after the others have told it what it has missed.
+    """
 
     @property
     def mark(self) -> object | None: ...
@@ -124,14 +131,14 @@ class RestoreStatus(Protocol):
 
 
 def require_not_erased(view: View, key_id: str, epoch: int) -> None:
-    """Raises ``KEY_STATE``."""
+    """Raises ``KEY_STATE`` if the view contains the epoch's erasure."""
     # A repair or a late certificate could bring a destroyed epoch back.
     if view.value(epoch_topic(key_id, epoch)):
         raise StateError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} was destroyed", actual=DESTROYED)
 
 
 def cannot_give() -> UnavailableError:
-    """The error for a custodian that cannot give seeds because its hardware module holds them."""
+    """Return the error for a custodian that cannot give seeds because its hardware module holds them."""
     return UnavailableError(
         Reason.UNSUPPORTED,
         "this custodian cannot export its seeds, because they are keys in its hardware module",

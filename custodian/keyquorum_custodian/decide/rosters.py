@@ -1,10 +1,10 @@
-"""Whether this custodian's roster still lets it act.
+"""Decides whether this custodian's roster still lets it act.
 
 Invariants:
 
-- Nothing leaves under a roster that has expired or is revoked.
-- While the ledger has a later roster, shares still leave, unless that one has expired or is revoked. Seeds and consents
-  do not.
+- The custodian gives out no share, seed or consent under a roster that has expired or is revoked.
+- While the ledger has a later roster than the installed one, the custodian gives out no seeds or consents. It still
+  releases shares, unless the later roster has expired or is revoked.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from keyquorum_custodian.decide.views import View
 
 
 def require_in_date(view: View, now: int) -> None:
-    """Raises ``EXPIRED``."""
+    """Raises ``EXPIRED`` if the view's roster has expired."""
     # An expired roster permits nothing. So hiding its successor cannot keep removed operators in power.
     if now >= view.roster_ends:
         raise RefusedError(
@@ -29,7 +29,7 @@ def require_in_date(view: View, now: int) -> None:
 
 
 def require_installed(view: View, installed: Roster) -> None:
-    """Raises ``ROSTER``."""
+    """Raises ``ROSTER`` unless the view's roster is the installed one."""
     # Removed operators could order an erasure, and a thief of replaced keys could ask for seeds.
     if view.roster.digest != installed.digest:
         raise RefusedError(

@@ -1,4 +1,4 @@
-"""One open question of a kind to this custodian's admin. A new question replaces the one before it."""
+"""Keeps one open question of a kind for this custodian's admin. A new question replaces the one before it."""
 
 from __future__ import annotations
 
@@ -11,19 +11,22 @@ from keyquorum_custodian.trust.approvals import AdminApprovals
 
 
 class AdminRequests:
-    """Used from the keystore's thread, outside a transaction. Its methods raise ``STORAGE``."""
+    """Use it only from the keystore's thread, outside a transaction. Its methods raise ``STORAGE``."""
 
     def __init__(self, keystore: Keystore, approvals: AdminApprovals, kind: str) -> None:
         self._keystore = keystore
         self._approvals = approvals
         self._kind = kind
-        pending = (each for each in keystore.approvals() if each.kind == kind and not each.decision)
-        self.open = next((each.request_id for each in pending), "")
+        pending = (request for request in keystore.approvals() if request.kind == kind and not request.decision)
+        self.open = next((request.request_id for request in pending), "")
         """The id of the last request, until it is withdrawn."""
 
     def approved(self, about: Sequence[str], lines: Sequence[str]) -> bool:
-        """Whether the operator has approved the request that ``about`` identifies. Asks with ``lines`` if it is new."""
-        subject = H("keyquorum/v1/transition", self._kind.encode(), *(each.encode() for each in about)).hex()
+        """Return whether the admin has approved the request that ``about`` identifies.
+
+        Asks with ``lines`` if it is new.
+        """
+        subject = H("keyquorum/v1/transition", self._kind.encode(), *(part.encode() for part in about)).hex()
         request_id = subject[:32]
         if request_id != self.open:
             self.withdraw()
@@ -35,7 +38,10 @@ class AdminRequests:
         return row is not None and row.decision == APPROVED
 
     def withdraw(self) -> None:
-        """End the open request. It is asked anew if its cause returns. Only the admin's decision stays on record."""
+        """Withdraw the open request.
+
+        It is asked anew if its cause returns. Only the admin's decision stays on record.
+        """
         if self.open:
             with self._keystore.transaction():
                 self._approvals.forget(self.open)

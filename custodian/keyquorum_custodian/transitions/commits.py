@@ -28,7 +28,10 @@ from keyquorum_custodian.trust.approvals import AdminApprovals
 
 
 class LedgerCommits:
-    """``roster`` is the installed one, and ``me`` is this custodian's id. Used from one thread. Raises ``STORAGE``."""
+    """``roster`` is the installed one, and ``me`` is this custodian's id.
+
+    Use it only from one thread. Raises ``STORAGE``.
+    """
 
     def __init__(
         self,
@@ -72,17 +75,17 @@ class LedgerCommits:
             self._required_before = OldVoters(Voters(peek_roster(committed.content)), in_earlier_log=True)
             self._inherited_time = cosigned_times.get(DECIDED, 0)
             return
-        older = self._before_upgrade = roster_before(self._keystore, self._roster)
-        if older is None or older.log_key is None:
+        older_roster = self._before_upgrade = roster_before(self._keystore, self._roster)
+        if older_roster is None or older_roster.log_key is None:
             return
         if roster_rules.is_newcomer_after_upgrade(
             is_restored=self._restore_state.mark is not None,
             served_before=served_before(self._keystore, self._roster, self._me),
         ):
             return
-        if older.log_key == self._roster.log_key:  # any earlier log had ended before that roster
+        if older_roster.log_key == self._roster.log_key:  # any earlier log had ended before that roster
             cosigned_times = store.vouchers(self._changes.log)
-        voters = Voters(older)
+        voters = Voters(older_roster)
         self._required_before = OldVoters(voters)
         self._inherited_time = voters.trust.decided_at({**cosigned_times, self._me: int(self._clock())})
 

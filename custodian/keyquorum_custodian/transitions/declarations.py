@@ -13,7 +13,7 @@ from keyquorum_custodian.ledger.changes import LedgerChanges
 
 
 class CommitDeclarations:
-    """``roster`` is the installed one. Used from the keystore's thread."""
+    """``roster`` is the installed one. Use it only from the keystore's thread."""
 
     def __init__(self, roster: Roster, changes: LedgerChanges, identity: Identity, clock: Callable[[], float]) -> None:
         self._roster = roster

@@ -75,25 +75,31 @@ _UNREPEATABLE: Final = frozenset(
         owners.JobCancellation.KIND,
     }
 )
-"""The kinds that no one may be able to repeat: custodians sign them by themselves, or their subject has gone."""
+"""It may be impossible to repeat these kinds of change, because custodians sign them by themselves, or their subject no
+longer exists.
+"""
 _UNREPEATABLE_SECONDS: Final = 30 * 86400
-"""The warning about those ends after this time."""
+"""The warning about changes of those kinds stops after this time."""
 
 
-def _restricts_list(tag: str, mark: InForce, in_log: InForce) -> bool:
-    """Whether this mark of an owner's lost list ends anything that the list in the log allows."""
-    lost, present = (owners.KINDS[kind_of(mark)].of(each.content) for each in (mark, in_log))
+def _restricts_list(tag: str, entry: InForce, in_log: InForce) -> bool:
+    """Return whether this derived entry of an owner's lost list revokes anything that the list in the log allows."""
+    lost, present = (owners.KINDS[kind_of(entry)].of(change.content) for change in (entry, in_log))
     if isinstance(lost, owners.DataSetValue):
-        # These two marks end grants of release 0.2, which are in no list. Such a grant needs its data set's digest.
-        if is_grant_time(mark):
+        # These two derived entries revoke grants of release 0.2, which are in no list. Such a grant needs its data
+        # set's digest.
+        if is_grant_time(entry):
             return lost.digest == in_log.means
         if tag == owners.replaced(lost.identity, lost.owner, lost.name).tag:
             return True
-    return any(tag == owners.ended(present.identity, each).tag for each in present.ids)
+    return any(tag == owners.ended(present.identity, listed_id).tag for listed_id in present.ids)
 
 
 class RetainedChanges:
-    """Used from one thread. ``earlier`` is the state of the log before that of ``changes``."""
+    """The changes that are retained from lost logs.
+
+    Use it only from one thread. ``earlier`` is the state of the log before that of ``changes``.
+    """
 
     def __init__(self, keystore: Keystore, changes: LedgerChanges, earlier: LedgerChanges | None) -> None:
         self._keystore = keystore
@@ -103,39 +109,40 @@ class RetainedChanges:
         """The retained changes of each tag, in the order in which they were lost."""
         self._covered: Cache[tuple[str, str, str], bool] = Cache(64)
         self._own: dict[str, bool] = {}
-        """By digest: whether a policy names this custodian."""
+        """Says, by a policy's digest, whether it names this custodian."""
         self._load()
         changes.kept = partial(self._still_retained, changes)
         changes.offers.append(self._offers)
         changes.held_back.append(self._in_force)
 
     def lost(self) -> list[tuple[int, str]]:
-        """The leaves and digests of the earlier log's valid changes that are not valid in the new one."""
+        """Return the indices and digests of the earlier log's valid changes that are not valid in the new log."""
         if self._earlier is None:
             return []
         rows = self._keystore.select(_LOST, self._earlier.log, self._changes.log)
         return [(number(index), str(digest)) for index, digest in rows]
 
     def keep(self, now: int) -> None:
-        """Keep the lost changes from ``now`` on. Raises ``STORAGE``."""
+        """Retain the lost changes from ``now`` on. Raises ``STORAGE``."""
         if (earlier := self._earlier) is None:
             return
-        # The times also give the order of the continuations.
-        now = max([now, *(retained.since + 1 for kept in self._kept.values() for retained in kept)])
+        # The times also give the order of the successor ledgers.
+        now = max([now, *(retained.since + 1 for changes in self._kept.values() for retained in changes)])
         with self._keystore.transaction():
-            for tag, kept in self._kept.items():
-                still = self._still_retained(earlier, tag, earlier.committed_size)
-                # Otherwise it would come back if the new log lacks the change that has superseded it.
+            for tag, changes in self._kept.items():
+                still_retained = self._still_retained(earlier, tag, earlier.committed_size)
+                # Otherwise a superseded change would come back if the new log lacks the change that has superseded it.
                 # But a notice must still stop an erasure that comes later.
-                for change in (retained.change for retained in kept):
-                    if change not in still and kind_of(change) != owners.Notice.KIND:
+                for change in (retained.change for retained in changes):
+                    if change not in still_retained and kind_of(change) != owners.Notice.KIND:
                         self._keystore.change(_FORGET, tag, change.digest)
             lookups: list[tuple[str, int | str]] = [(_LAST_OF_TOPICS, index) for index, _ in self.lost()]
-            # If a change is lost, another one can be valid but set fewer marks, like the last word for a transfer.
+            # If a change is lost, another one can be valid but set fewer derived entries, like the last declaration for
+            # a transfer.
             if lookups:
                 lookups.append((_ABSENT_MARKS, self._changes.log))
-            further = *self._overtaken(earlier), *self._lost_revocations(earlier), *self._lost_policy(earlier)
-            for tag, change in further:
+            additional = *self._overtaken(earlier), *self._lost_revocations(earlier), *self._lost_policy(earlier)
+            for tag, change in additional:
                 self._keystore.change(_KEEP, tag, change.digest, change.means, sha256(change.content).hexdigest(), now)
             for query, where in lookups:
                 for row in self._keystore.select(query, earlier.log, where, ROSTER.tag, CATALOGUE.tag):
@@ -146,35 +153,41 @@ class RetainedChanges:
             listener()
 
     def _lost_revocations(self, earlier: LedgerChanges) -> list[tuple[str, InForce]]:
-        """Enough lost lists to have all their entries. The last one could be a lift that is never decided."""
+        """Return enough lost lists to cover all their entries.
+
+        The last list could be a reinstatement that is never committed.
+        """
         lists = earlier.all_of(Topic(REVOCATIONS.name))
-        lost = [each for each in reversed(lists) if self._changes.index_of(each.digest) is None]
-        return [(REVOCATIONS_TAG, each) for each in lists_revoking_more(lost)]
+        lost = [change for change in reversed(lists) if self._changes.index_of(change.digest) is None]
+        return [(REVOCATIONS_TAG, change) for change in lists_revoking_more(lost)]
 
     def _lost_policy(self, earlier: LedgerChanges) -> list[tuple[str, InForce]]:
-        """This custodian's last policy, if it is lost. The topic's last change could be a bundle for others."""
-        for each in reversed(earlier.all_of(Topic(POLICY_KIND), earlier.committed_size)):
-            if self._is_own(each):
-                return [(_POLICY, each)] if self._changes.index_of(each.digest) is None else []
+        """Return this custodian's last policy, if it is lost. The topic's last change could be a bundle for others."""
+        for policy in reversed(earlier.all_of(Topic(POLICY_KIND), earlier.committed_size)):
+            if self._is_own(policy):
+                return [(_POLICY, policy)] if self._changes.index_of(policy.digest) is None else []
         return []
 
     def _is_own(self, policy: InForce) -> bool:
         if policy.digest not in self._own:
-            named = peek_bulletin(policy.content).body.get("custodians")
-            self._own[policy.digest] = isinstance(named, list) and self._keystore.custodian_id in named
+            custodians = peek_bulletin(policy.content).body.get("custodians")
+            self._own[policy.digest] = isinstance(custodians, list) and self._keystore.custodian_id in custodians
         return self._own[policy.digest]
 
-    def _rival(self, log: LedgerChanges, tag: str, size: int, kept: InForce) -> InForce | None:
-        """The log's last change that could end the kept one."""
-        found = log.at(tag, size)
+    def _rival(self, log: LedgerChanges, tag: str, size: int, retained: InForce) -> InForce | None:
+        """Return the log's last change that could supersede the retained one."""
+        rival = log.at(tag, size)
         # All policies share one topic. The coordinator could enter only the bundle for other custodians.
-        if tag == _POLICY and self._is_own(kept):
-            while found is not None and not self._is_own(found):
-                found = log.at(tag, found.index)
-        return found
+        if tag == _POLICY and self._is_own(retained):
+            while rival is not None and not self._is_own(rival):
+                rival = log.at(tag, rival.index)
+        return rival
 
     def _overtaken(self, earlier: LedgerChanges) -> Iterator[tuple[str, InForce]]:
-        """Each epoch's last notice, if it is not the last one in the new log. Older consents could be valid again."""
+        """Yield each epoch's last notice, if it is not the last one in the new log.
+
+        Older consents could be valid again.
+        """
         if self._changes.knows(earlier.history):
             return
         for tag in {name_of(change.content).topic.tag for _, change in earlier.valid((EPOCH,), 0)}:
@@ -183,8 +196,10 @@ class RetainedChanges:
                 yield tag, last
 
     def warnings(self, now: int) -> list[str]:
-        """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
-        kept = {
+        """Backups and recovery statements lack the retained changes, so a new or restored custodian would not have
+        them.
+        """
+        lost = {
             retained.change.digest
             for tag, changes in self._kept.items()
             for retained in changes
@@ -192,33 +207,37 @@ class RetainedChanges:
             and (now < retained.since + _UNREPEATABLE_SECONDS or kind_of(retained.change) not in _UNREPEATABLE)
             and not self._is_spent(tag, retained.change, now)
         }
-        if not kept:
+        if not lost:
             return []
         return [
-            f"the new ledger lacks {len(kept)} changes that this custodian keeps from the old one. Their signers must"
+            f"the new ledger lacks {len(lost)} changes that this custodian keeps from the old one. Their signers must"
             " repeat them before a custodian is added or restored, except a cancelled transfer; see"
             " docs/guides/coordinator/ledger.md"
         ]
 
-    def _is_spent(self, tag: str, kept: InForce, now: int) -> bool:
-        """Whether a custodian without this kept change would allow nothing more. No signer may be able to set such a
-        mark again, so a warning about it would never end."""
-        kind, own = kind_of(kept), name_of(kept.content).topic.tag
+    def _is_spent(self, tag: str, retained: InForce, now: int) -> bool:
+        """Return whether a custodian without this retained change would allow nothing more.
+
+        It may be impossible to set such a derived entry again, so a warning about it would never stop.
+        """
+        kind = kind_of(retained)
+        own_tag = name_of(retained.content).topic.tag
         if kind == Approval.KIND:
-            both = (each for each in (kept, self._changes.at(tag, MAX_INTEGER)) if each is not None)
-            approvals = (Approval.of(each.content) for each in both)
-            # The gate uses its clock. The coordinator could set the ledger's time ahead.
-            return all(not each.refusal and each.not_after <= now for each in approvals)
-        in_log = self._changes.at(own, MAX_INTEGER)
-        # The change that has set the mark is not repeated yet.
-        if tag == own or in_log is None or self._changes.kept(own, MAX_INTEGER):
+            both = (change for change in (retained, self._changes.at(tag, MAX_INTEGER)) if change is not None)
+            approvals = (Approval.of(change.content) for change in both)
+            # The custodian uses its clock. The coordinator could set the ledger's time ahead.
+            return all(not approval.refusal and approval.not_after <= now for approval in approvals)
+        in_log = self._changes.at(own_tag, MAX_INTEGER)
+        # The change that has set the derived entry is not repeated yet.
+        if tag == own_tag or in_log is None or self._changes.kept(own_tag, MAX_INTEGER):
             return False
         if kind in _LISTS:
-            return not _restricts_list(tag, kept, in_log)
-        # These marks have the id of a ceremony or the digest of a change as their names. The repeated one has another.
-        if tag == waiting.topic(kept.digest).tag:
-            return self._changes.index_of(kept.digest) is None
-        return kept.means == COMPLETED
+            return not _restricts_list(tag, retained, in_log)
+        # These derived entries have the id of a ceremony or the digest of a change as their names. The repeated one has
+        # another.
+        if tag == waiting.topic(retained.digest).tag:
+            return self._changes.index_of(retained.digest) is None
+        return retained.means == COMPLETED
 
     def _load(self) -> None:
         self._kept = {}
@@ -228,12 +247,12 @@ class RetainedChanges:
         self._changes.lost_depth = max(map(len, self._kept.values()), default=0)
 
     def _still_retained(self, log: LedgerChanges, tag: str, size: int) -> list[InForce]:
-        still = []
+        changes = []
         for retained in self._kept.get(tag, ()):
             in_log = self._rival(log, tag, size, retained.change)
             if in_log is None or not self._is_superseded(retained, in_log, log):
-                still.append(retained.change)
-        return still
+                changes.append(retained.change)
+        return changes
 
     def _is_superseded(self, retained: RetainedChange, change: InForce, log: LedgerChanges) -> bool:
         memory = Recollection(
@@ -252,11 +271,15 @@ class RetainedChanges:
         return "" if row is None else row.state
 
     def _in_force(self) -> list[str]:
-        """The log's changes that this custodian does not use fully, because it keeps another beside them."""
-        # A restriction is reported as in force before it is decided.
+        """Return the log's changes that this custodian does not apply fully, because it also retains another change of
+        their topic.
+        """
+        # A restriction is reported as in force before it is committed.
         places = ((tag, size) for tag in self._kept for size in (self._changes.committed_size, MAX_INTEGER))
-        found = (self._rival(self._changes, *place, kept) for place in places for kept in self._changes.kept(*place))
-        return sorted({each.digest for each in found if each is not None})
+        rivals = (
+            self._rival(self._changes, *place, retained) for place in places for retained in self._changes.kept(*place)
+        )
+        return sorted({rival.digest for rival in rivals if rival is not None})
 
     def _offers(self) -> list[bytes]:
         if self._earlier is None or not self._kept:

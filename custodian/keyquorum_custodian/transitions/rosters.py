@@ -41,14 +41,14 @@ _HANDOVER: Final = "handover"
 
 
 def keep_handover(keystore: Keystore, roster: Roster, old: Identity, new: Identity, now: int) -> None:
-    """Before renewed keys replace the old ones, sign with those that the new ones vote in their place."""
+    """Before renewed keys replace the old keys, sign with the old keys that the new keys vote in their place."""
     with keystore.transaction():
         keystore.put_meta(_HANDOVER, sign_handover(old, new.public, roster, now))
 
 
 def has_signed_handover(keystore: Keystore, topic: Topic) -> bool:
-    """Whether this is the topic of this custodian's own last handover."""
-    return any(name_of(each).topic == topic for each in _handovers(keystore))
+    """Return whether this is the topic of this custodian's own last handover."""
+    return any(name_of(envelope).topic == topic for envelope in _handovers(keystore))
 
 
 def _handovers(keystore: Keystore) -> list[bytes]:
@@ -57,12 +57,14 @@ def _handovers(keystore: Keystore) -> list[bytes]:
 
 def finish_install(config: CustodianConfig) -> None:
     """Write the roster, if a crash came after its operators were pinned. Raises as :func:`open_successor` does."""
-    newest, pins = peek_roster(content_of(config.path(config.roster))), content_of(config.path(config.operators))
+    newest = peek_roster(content_of(config.path(config.roster)))
+    pins = content_of(config.path(config.operators))
     if pins == _pins(newest):
         return
     last = None
     while envelope := content_of(config.path(config.rosters) / f"{newest.version + 1}.json"):
-        last, newest = (envelope, newest), open_successor(envelope, newest)
+        last = (envelope, newest)
+        newest = open_successor(envelope, newest)
     # Only the pins show that the admin has accepted this roster.
     if last is not None and pins == _pins(newest):  # check
         replace_file(config.path(config.roster), own_signatures(*last))
@@ -73,7 +75,7 @@ def _pins(roster: Roster) -> bytes:
 
 
 class Rosters:
-    """``roster`` is the one in use. Used from the keystore's thread. Its methods raise ``STORAGE``."""
+    """``roster`` is the roster in use. Use it only from the keystore's thread. Its methods raise ``STORAGE``."""
 
     def __init__(
         self,
@@ -99,7 +101,10 @@ class Rosters:
         changes.held_back.append(lambda: [self._newer.digest] if self._newer else [])
 
     def _keep_installed(self) -> None:
-        """The admin may replace the roster before any ledger has it. Without it, all later ones would be void."""
+        """The admin may replace the roster before any ledger has it.
+
+        Without a copy of it, all later rosters would be rejected.
+        """
         config = self._config
         copy = config.path(config.rosters) / f"{self._roster.version}.json"
         if not self._roster.first_roster or copy.exists() or self._changes.index_of(self._roster.digest) is not None:
@@ -118,8 +123,8 @@ class Rosters:
 
     @property
     def _newer(self) -> Roster | None:
-        found = self._changes.roster
-        return found if found is not None and found.version > self._roster.version else None
+        newest = self._changes.roster
+        return newest if newest is not None and newest.version > self._roster.version else None
 
     def warnings(self, current_until: int) -> list[str]:
         if (newer := self._newer) is None:
@@ -147,7 +152,8 @@ class Rosters:
             return False
 
     def _follow(self) -> bool:
-        newer, me = self._newer, self._roster.custodian(self._config.id)
+        newer = self._newer
+        me = self._roster.custodian(self._config.id)
         if newer is None:
             self._requests.withdraw()
             return False
@@ -170,43 +176,53 @@ class Rosters:
         return True
 
     def _chain(self) -> list[bytes]:
-        """The ledger's rosters after the one in use, the oldest first."""
-        chain, size = [], MAX_INTEGER
-        while (found := self._changes.at(ROSTER.tag, size)) and ROSTER.read(found) > self._roster.version:
-            chain.append(compact(found.content, MAX_CONTENT))
-            size = found.index
+        """Return the ledger's rosters after the one in use, the oldest first."""
+        chain = []
+        size = MAX_INTEGER
+        while (entry := self._changes.at(ROSTER.tag, size)) and ROSTER.read(entry) > self._roster.version:
+            chain.append(compact(entry.content, MAX_CONTENT))
+            size = entry.index
         return chain[::-1]
 
     def _install(self, chain: list[bytes]) -> None:
-        config, before, newest = self._config, self._roster, self._roster
+        config = self._config
+        before = self._roster
+        newest = self._roster
         for envelope in chain:
-            before, newest = newest, open_successor(envelope, newest)
+            before = newest
+            newest = open_successor(envelope, newest)
         if peek_roster(content_of(config.path(config.roster))).version >= newest.version:
             return
-        same = _pins(newest) == _pins(self._roster)
-        pins = content_of(config.path(config.operators)) if same else _pins(newest)
+        has_same_pins = _pins(newest) == _pins(self._roster)
+        pins = content_of(config.path(config.operators)) if has_same_pins else _pins(newest)
         signed = own_signatures(chain[-1], before)
         # The admin may have pinned a higher threshold. The coordinator could leave out signatures, to stop the start.
         open_roster(signed, *parse_operators(pins), int(self._clock()))
         make_folder(config.path(config.rosters))
         for version, envelope in enumerate(chain, self._roster.version + 1):
             replace_file(config.path(config.rosters) / f"{version}.json", envelope)
-        if not same:
+        if not has_same_pins:
             replace_file(config.path(config.operators), pins)
         replace_file(config.path(config.roster), signed)
 
     def _offers(self) -> list[bytes]:
-        """The next roster that the ledger lacks, and this custodian's handover.
+        """Return the next roster that the ledger lacks, and this custodian's handover.
 
-        A coordinator has only the signatures of a roster's own operators, which do not show that it follows."""
-        offers = [each for each in _handovers(self._keystore) if self._changes.index_of(name_of(each).digest) is None]
-        config, known = self._config, self._changes.roster
+        A coordinator has only the signatures of a roster's own operators, which do not show that it follows.
+        """
+        offers = [
+            handover
+            for handover in _handovers(self._keystore)
+            if self._changes.index_of(name_of(handover).digest) is None
+        ]
+        config = self._config
+        known = self._changes.roster
         while known is not None and known.version < self._roster.version:
             files = config.path(config.rosters) / f"{known.version + 1}.json", config.path(config.roster)
             following = None
             with suppress(KeyquorumError):
                 copies = [
-                    each for each in map(content_of, files) if each and peek_roster(each).previous == known.digest
+                    copy for copy in map(content_of, files) if copy and peek_roster(copy).previous == known.digest
                 ]
                 envelope = merge(copies, "roster", max_bytes=2 * MAX_ROSTER)
                 following = open_successor(envelope, known)

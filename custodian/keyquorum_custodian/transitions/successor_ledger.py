@@ -54,7 +54,10 @@ _ADVICE: Final = (
 
 
 class SuccessorLedger:
-    """The log that the roster names, compared with the last one that this custodian accepted. Used from one thread."""
+    """The log that the roster names, compared with the last one that this custodian accepted.
+
+    Use it only from one thread.
+    """
 
     def __init__(
         self, keystore: Keystore, changes: LedgerChanges, approvals: AdminApprovals, clock: Callable[[], float]
@@ -69,16 +72,16 @@ class SuccessorLedger:
         if not keystore.select(query, changes.log):
             with keystore.transaction():
                 keystore.change("INSERT INTO accepted_logs VALUES (?, NULL, 0)", changes.log)
-        ((own,),) = keystore.select(query, changes.log)
-        log, theirs = next(iter(keystore.select(_EARLIER, changes.log)), ("", 0))
+        ((own_rank,),) = keystore.select(query, changes.log)
+        log, earlier_rank = next(iter(keystore.select(_EARLIER, changes.log)), ("", 0))
         self.earlier = LedgerChanges(keystore, str(log), changes.cluster_id) if log else None
         """The state of the log before this one."""
-        for (decided,) in keystore.select("SELECT decided FROM ledger_reading WHERE log = ?", log):
+        for (committed,) in keystore.select("SELECT decided FROM ledger_reading WHERE log = ?", log):
             if self.earlier is not None:
-                self.earlier.committed_size = number(decided)
+                self.earlier.committed_size = number(committed)
         self._kept = RetainedChanges(keystore, changes, self.earlier)
-        self.accepted = number(own) > number(theirs)
-        self._was_left = 0 < number(own) < number(theirs)
+        self.accepted = number(own_rank) > number(earlier_rank)
+        self._was_left = 0 < number(own_rank) < number(earlier_rank)
         if not self.accepted and not self._must_compare():
             with keystore.transaction():
                 keystore.change(_ACCEPT, changes.log)
@@ -88,20 +91,23 @@ class SuccessorLedger:
         return self.earlier is not None
 
     def earlier_roster(self) -> InForce | None:
-        """The last roster that was decided before this log. A log in between may have decided none."""
-        for log, decided in self._keystore.select(_DECIDED, self._changes.log):
+        """Return the last roster that was committed before this log. A log in between may have committed none."""
+        for log, committed in self._keystore.select(_DECIDED, self._changes.log):
             earlier = LedgerChanges(self._keystore, str(log), self._changes.cluster_id)
-            if (roster := earlier.at(ROSTER.tag, number(decided))) is not None:
+            if (roster := earlier.at(ROSTER.tag, number(committed))) is not None:
                 return roster
         return None
 
     def begins_with(self, leaf: bytes) -> None:
-        """Store the log's first leaf, inside the caller's transaction."""
+        """Store the log's first ledger entry, inside the caller's transaction."""
         self._keystore.change("UPDATE accepted_logs SET first_leaf = ? WHERE log = ?", leaf, self._changes.log)
 
     def require(self) -> None:
-        """Call this when every leaf is read. Raises ``LEDGER_ROLLBACK`` or ``LEDGER_UNWITNESSED`` while the log lacks
-        decided changes or the operator must approve a difference, and ``STORAGE``."""
+        """Call this when every ledger entry is read.
+
+        Raises ``LEDGER_ROLLBACK`` or ``LEDGER_UNWITNESSED`` while the log lacks committed changes or the admin must
+        approve a difference, and ``STORAGE``.
+        """
         if self.accepted or self.earlier is None:
             return
         ((first,),) = self._keystore.select("SELECT first_leaf FROM accepted_logs WHERE log = ?", self._changes.log)
@@ -141,12 +147,15 @@ class SuccessorLedger:
         self._accept(earlier, evidence)
 
     def _has_old_origin(self) -> bool:
-        own = self._changes.installed
+        installed = self._changes.installed
         origins = {blob(note).partition(b"\n")[0] for (note,) in self._keystore.select(_COSIGNED, self._changes.log)}
-        return own is None or own.log_key is None or own.log_key.origin.encode() in origins
+        return installed is None or installed.log_key is None or installed.log_key.origin.encode() in origins
 
     def _refuse(self, problem: str) -> NoReturn:
-        """No approval helps. But missing changes may still be on their way, so this is no alarm."""
+        """Refuse the log in a way that no approval overrides.
+
+        Missing changes may still be on their way, so this raises no alarm.
+        """
         self._problems = [problem]
         self._requests.withdraw()
         raise RefusedError(Reason.LEDGER_UNWITNESSED, _DIFFERS, actual=problem, next_step=_CONTINUE_AGAIN)
@@ -164,10 +173,12 @@ class SuccessorLedger:
         ]
 
     def _accept(self, earlier: LedgerChanges, evidence: bytes) -> None:
-        now, known, shown = int(self._clock()), self._store.newest(earlier.log), self._store.newest(self._changes.log)
-        if self._problems and known and shown:
+        now = int(self._clock())
+        old_checkpoint = self._store.newest(earlier.log)
+        new_checkpoint = self._store.newest(self._changes.log)
+        if self._problems and old_checkpoint and new_checkpoint:
             why = f"the operator approved a new ledger although {self._problems[0]}"
-            self._store.keep_evidence(FORK, evidence, known.note, shown.note, now, why)
+            self._store.keep_evidence(FORK, evidence, old_checkpoint.note, new_checkpoint.note, now, why)
         self._forget_unverified(earlier)
         self._kept.keep(now)
         with self._keystore.transaction():
@@ -177,18 +188,19 @@ class SuccessorLedger:
 
     def _forget_unverified(self, earlier: LedgerChanges) -> None:
         """If this custodian has never served, forget what that log says before the first roster with its keys."""
-        # After an upgrade, it can have served without a decision, and not in the last log.
-        for log, decided in self._changes.logs()[:-1]:
-            if decided or self._store.vouchers(log.log).get(DECIDED):
+        # After an upgrade, the custodian may have served without a commit, and not in the last log.
+        for log, committed in self._changes.logs()[:-1]:
+            if committed or self._store.vouchers(log.log).get(DECIDED):
                 return
-        me, first = self._keystore.identity().public, MAX_INTEGER
-        for leaf in earlier.all_of(ROSTER):
+        me = self._keystore.identity().public
+        first = MAX_INTEGER
+        for entry in earlier.all_of(ROSTER):
             # A thief of earlier operators' keys could sign a roster that names this custodian.
-            if self._keystore.roster_payload(leaf.digest) is None:
+            if self._keystore.roster_payload(entry.digest) is None:
                 continue
-            if any(custodian.identity == me for custodian in peek_roster(leaf.content).custodians):
-                first = leaf.index
+            if any(custodian.identity == me for custodian in peek_roster(entry.content).custodians):
+                first = entry.index
                 break
-        # The keys of earlier rosters may be stolen. What they have signed would restrict for good.
+        # The keys of earlier rosters may be stolen. What they have signed would restrict permanently.
         with self._keystore.transaction():
             self._keystore.change(_FORGET, earlier.log, first, ROSTER.tag)

@@ -117,7 +117,10 @@ DEFENCES = {
         epochs.judge_certificate, "roster_digest=roster.digest", "roster_digest=plan.roster_digest", "upgrade"
     ),
     "a certificate follows the last one": Defence(
-        epochs.judge_certificate, "_require_follows(plan, span.last, before.digest)", "", "upgrade create-some fresh"
+        epochs.judge_certificate,
+        "_require_follows(plan, span.last, predecessor.digest)",
+        "",
+        "upgrade create-some fresh",
     ),
     "or the imported epoch": Defence(
         epochs.judge_certificate,
@@ -149,7 +152,7 @@ DEFENCES = {
     ),
     # The custodian.
     "a plan follows its newest epoch": Defence(
-        make_checks._check_follows, "before.digest != plan.certificate", "False", "create rotate rotate"
+        make_checks._check_follows, "predecessor.digest != plan.certificate", "False", "create rotate rotate"
     ),
     "a lost epoch can be replaced": Defence(
         make_checks._replaces_imported, "return ", "return False and ", f"{_OLD_ROTATED} reset"

@@ -1,10 +1,10 @@
-"""Which ceremonies need the approval of this custodian's admin, and whether they have it.
+"""Decides which ceremonies need the approval of this custodian's admin, and whether they have it.
 
 Invariants:
 
 - An approval names the plan's digest, and covers no other plan. A decision is final.
-- A plan needs none only if the admin has made its category automatic, or has approved its target's keys before, or
-  the renewal of all keys for this roster.
+- A plan needs no approval only if the admin has made its category automatic, or has approved its target's keys before,
+  or the renewal of all keys for this roster.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ REJECTED: Final = "rejected"
 
 
 def category(plan: CeremonyPlan) -> str:
-    """The category of a ceremony plan for the operator's approval.
+    """Return the category of a ceremony plan for the admin's approval.
 
     - ``generate``: the first epoch of a key
     - ``renew``: a later epoch that is generated independently, for example for another committee or quorum rule
@@ -45,30 +45,36 @@ class Admin(Protocol):
     def has_approved(self, line: str) -> bool: ...
 
 
-def follows_roster(seat: CeremonyFacts, plan: CeremonyPlan) -> bool:
-    """Whether a checked plan renews a key for the roster's committee and rule, and changes nothing else."""
-    before = seat.predecessor(plan) if category(plan) == "renew" else None
-    if before is None:
+def follows_roster(facts: CeremonyFacts, plan: CeremonyPlan) -> bool:
+    """Return whether a checked plan renews a key for the roster's committee and rule, and changes nothing else."""
+    predecessor = facts.predecessor(plan) if category(plan) == "renew" else None
+    if predecessor is None:
         return False
     # Operators could use the approval of a new committee for a weaker policy, or for any number of later renewals.
-    return before.plan.quorum != plan.quorum and (before.plan.policy, before.plan.suite) == (plan.policy, plan.suite)
+    return predecessor.plan.quorum != plan.quorum and (predecessor.plan.policy, predecessor.plan.suite) == (
+        plan.policy,
+        plan.suite,
+    )
 
 
-async def needed_approval(seat: CeremonyFacts, admin: Admin, plan: CeremonyPlan, *, is_pending: bool) -> str:
-    """The category in which the admin must approve the plan, or an empty text. ``is_pending`` before *propose*."""
+async def needed_approval(facts: CeremonyFacts, admin: Admin, plan: CeremonyPlan, *, is_pending: bool) -> str:
+    """Return the category in which the admin must approve the plan, or an empty string if it needs no approval.
+
+    ``is_pending`` is true before the step *propose*.
+    """
     # A rotation needs no admin, and a replacement can be absent from it or copy the others' commitments.
-    is_first_gift = is_pending and await is_for_newcomer(seat, plan)
-    kind = str(CeremonyKind.REPLACE) if is_first_gift else category(plan)
+    is_first_handover = is_pending and await is_for_newcomer(facts, plan)
+    kind = str(CeremonyKind.REPLACE) if is_first_handover else category(plan)
     if admin.automatic(kind):
         return ""
-    asked = seat.keystore.approval(plan.ceremony_id)
-    if asked is not None and asked.decision:
+    request = facts.keystore.approval(plan.ceremony_id)
+    if request is not None and request.decision:
         return kind
     if kind != CeremonyKind.REPLACE:
-        return "" if follows_roster(seat, plan) and admin.has_approved(renews_keys(seat.roster)) else kind
+        return "" if follows_roster(facts, plan) and admin.has_approved(renews_keys(facts.roster)) else kind
     # A restored custodian gets here only after the approval of its restore, which says that it gets its seeds.
-    is_restored_target = plan.target == seat.me and seat.restore_state.mark is not None
-    return "" if is_restored_target or admin.has_approved(gets_seeds(seat.roster, plan.target)) else kind
+    is_restored_target = plan.target == facts.me and facts.restore_state.mark is not None
+    return "" if is_restored_target or admin.has_approved(gets_seeds(facts.roster, plan.target)) else kind
 
 
 def require_approved(row: ApprovalRow | None, request_id: str, subject: str) -> None:

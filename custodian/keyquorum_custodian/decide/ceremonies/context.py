@@ -1,6 +1,7 @@
-"""What the checks of a ceremony know: this custodian's own records, and what the views say about a key.
+"""The facts that the checks of a ceremony read: this custodian's own records, and what the views say about a key.
 
-Invariant: a certificate in any view retires the key's earlier epochs. Only a decided one makes an epoch usable.
+Invariant: a certificate in any view retires the key's earlier epochs, but only a committed certificate makes an epoch
+usable.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Hashing(Protocol):
 
 
 class KeystoreRecords(Protocol):
-    """The keystore's records, without any secret. Nothing here changes them."""
+    """Read-only access to the keystore's records, which contain no secrets."""
 
     @property
     def token_seeds(self) -> Hashing | None:
@@ -62,7 +63,7 @@ class KeystoreRecords(Protocol):
     def followed_at(self, key_id: str, epoch: int) -> int | None: ...
 
     def signed_epoch(self, key_id: str) -> int:
-        """The highest number for which this custodian has signed a certificate."""
+        """Return the highest number for which this custodian has signed a certificate."""
 
     def seen_epoch(self, key_id: str) -> int: ...
     def unfinished_keys(self) -> int: ...
@@ -84,7 +85,7 @@ class CertificateVerifier(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CeremonyFacts:
-    """The custodian ``me``. ``clock`` returns unix seconds. ``work`` runs slow parsers."""
+    """The facts about the custodian ``me``. ``clock`` returns unix seconds, and ``work`` runs slow parsers."""
 
     me: str
     roster: Roster
@@ -98,69 +99,76 @@ class CeremonyFacts:
     clock: Callable[[], float]
     work: Offload
     needing: Callable[[str, int, int], Sequence[object]]
-    """Given a key, an epoch and the time: the owners whose notices keep that epoch."""
+    """Takes a key, an epoch and the time, and returns the owners whose data notices depend on that epoch."""
     require_current: Callable[[int], None]
-    """This custodian has read the whole ledger, and a deciding set has cosigned it recently."""
+    """Raises an error unless this custodian has read the whole ledger, and a commit quorum has cosigned it recently."""
     require_roster: Callable[[], None]
-    """:meth:`Checks.require_roster`."""
+    """See :meth:`Checks.require_roster`."""
     require_policy: Callable[[], None]
-    """:meth:`Checks.require_policy`."""
+    """See :meth:`Checks.require_policy`."""
 
     def now(self) -> int:
         return int(self.clock())
 
     async def read(self, function: Callable[[bytes], T], envelope: bytes) -> T:
-        """Parse an envelope. For a small one, the way to another thread and back takes longer than that."""
+        """Parse an envelope. A small envelope is parsed here, because a switch to another thread would take longer."""
         return function(envelope) if len(envelope) <= _SMALL else await self.work(function, envelope)
 
     async def certificate_of(self, row: EpochRow) -> EpochCertificate:
-        """The verified certificate of an epoch in the keystore."""
+        """Return the verified certificate of an epoch in the keystore."""
         return await self.certificates.open(row.certificate, self.work)
 
     def predecessor(self, plan: CeremonyPlan) -> EpochCertificate | None:
-        """The epoch that a checked plan for a new one follows, also if this custodian lacks its seeds. None for a first
-        epoch, or if only its digest is known."""
+        """Return the certificate that a checked plan for a new epoch follows, even if this custodian lacks its seeds.
+
+        Return None for a first epoch, or if only the digest is known.
+        """
         row = self.keystore.epoch_before(plan.key_id, plan.epoch)
-        if row is not None and (own := self.certificates.open_now(row.certificate)).digest == plan.certificate:
-            return own
+        if row is not None and (held := self.certificates.open_now(row.certificate)).digest == plan.certificate:
+            return held
         for entry in self.sources.views().latest.each(lambda view: view.entry(key_topic(plan.key_id))):
             if entry is not None and entry.digest == plan.certificate:
                 return peek_certificate(entry.content)
         if row is not None or plan.is_first:
             return None
-        signed = map(peek_certificate, self.keystore.confirmed(plan.key_id))
-        return next((each for each in signed if each.digest == plan.certificate), None)
+        signed_certificates = map(peek_certificate, self.keystore.confirmed(plan.key_id))
+        return next(
+            (certificate for certificate in signed_certificates if certificate.digest == plan.certificate), None
+        )
 
     def span(self, key_id: str) -> EpochRange:
-        """The key's epochs in any view."""
-        spans = [each for each in self.sources.views().each(lambda view: view.value(key_topic(key_id))) if each.last]
+        """Return the range that covers the key's epochs in all views."""
+        spans = [span for span in self.sources.views().each(lambda view: view.value(key_topic(key_id))) if span.last]
         return (
-            EpochRange(min(each.first for each in spans), max(each.last for each in spans)) if spans else EpochRange()
+            EpochRange(min(span.first for span in spans), max(span.last for span in spans)) if spans else EpochRange()
         )
 
     def imported(self, key_id: str) -> int:
-        """The number of the epoch that the ledger has imported as the key's newest, or 0."""
+        """Return the number of the epoch that the ledger has imported as the key's newest, or 0."""
         views = self.sources.views()
         # Replaced keys could import any number in a fork. It would retire every later epoch of the key.
         if views.newest.decided(key_topic(key_id)) is not None:
             return 0
         imports = views.each(lambda view: view.value(old_key(key_id)))
         # Without a digest, the number can be the invention of one custodian.
-        return max((each.epoch for each in imports if each.certificate), default=0)
+        return max((imported.epoch for imported in imports if imported.certificate), default=0)
 
     def newest_number(self, key_id: str) -> int:
-        """The key's earlier epochs are retired, also if this custodian lacks that one."""
+        """Return the key's highest epoch number.
+
+        All earlier epochs are retired, even if this custodian lacks that epoch.
+        """
         return max(self.span(key_id).last, self.imported(key_id))
 
     def endings(self, ceremony_id: str) -> list[CeremonyEnding]:
         return self.sources.views().each(lambda view: view.value(ceremony_topic(ceremony_id)))
 
     def is_completed(self, ceremony_id: str) -> bool:
-        """Whether any view has the outcome of a ceremony with this id."""
+        """Return whether any view has the outcome of a ceremony with this id."""
         return CeremonyEnding.COMPLETED in self.endings(ceremony_id)
 
     def require_not_erased(self, key_id: str, epoch: int) -> None:
-        """Raises ``KEY_STATE``."""
+        """Raises ``KEY_STATE`` if any view contains the epoch's erasure."""
         self.sources.views().require(lambda view: require_not_erased(view, key_id, epoch))
 
     def require_newest_roster(self) -> None:
@@ -168,7 +176,7 @@ class CeremonyFacts:
         self.sources.roster_views().require(lambda view: rosters.require_installed(view, self.roster))
 
     def last_committed(self, key_id: str) -> int:
-        """The number of the key's last decided epoch, or 0."""
+        """Return the number of the key's last committed epoch, or 0."""
         topic = key_topic(key_id)
         return topic.read(self.sources.views().newest.decided(topic)).last
 
@@ -178,28 +186,28 @@ class CeremonyFacts:
         """Raises an error for a plan whose certificate some nodes could not read."""
 
     def is_replaced(self, row: EpochRow) -> bool:
-        """Whether a decided epoch has taken the place of this retired one."""
+        """Return whether a committed epoch has taken the place of this retired one."""
         return self.last_committed(row.key_id) > row.epoch
 
     def is_imported(self, certificate: EpochCertificate) -> bool:
-        """Whether a decided import has this certificate from before the ledger's say."""
+        """Return whether a committed import contains this certificate from before the upgrade."""
         topic = old_epoch(f"{certificate.plan.key_id}/{certificate.plan.epoch}")
         return topic.read(self.sources.views().newest.decided(topic)).certificate == certificate.digest
 
     def has_committed_keys(self, name: str) -> bool:
-        """Whether the decided roster has this custodian with its present keys."""
+        """Return whether the committed roster has this custodian with its present keys."""
         present = self.roster.custodian(name)
-        decided = self.sources.views().newest.decided(ROSTER)
-        custodians = peek_roster(decided.content).custodians if decided else ()
-        return any(each.id == name and present.has_keys_of(each) for each in custodians)
+        committed = self.sources.views().newest.decided(ROSTER)
+        custodians = peek_roster(committed.content).custodians if committed else ()
+        return any(custodian.id == name and present.has_keys_of(custodian) for custodian in custodians)
 
     def require_committed(self, certificate: EpochCertificate) -> None:
-        """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the decided part of the ledger."""
+        """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the committed part of the ledger."""
         index = self.sources.log.index_of(certificate.digest)
-        # The certificate could be void, or known only to some custodians.
+        # The certificate could be rejected, or known only to some custodians.
         if index is None:
             raise _undecided(certificate, "not a valid change here")
-        # It could be in a fork of the ledger that the others never see.
+        # The certificate could be in a fork of the ledger that the others never see.
         if index >= self.sources.log.committed_size:
             raise _undecided(certificate, "not committed yet")
 

@@ -1,10 +1,10 @@
-"""The checks of a plan for a new epoch: its number, the epoch that it follows, and the operators who signed it.
+"""Checks a plan for a new epoch: its number, the epoch that it follows, and the operators who signed it.
 
 Invariants:
 
-- A custodian signs at most one certificate for each number of a key.
-- A new epoch follows the highest one of all views. Only the operators' threshold can order another predecessor.
-- One operator can order an epoch only if it is proven to be no weaker than the one before it.
+- A custodian signs at most one certificate for each epoch number of a key.
+- A new epoch follows the highest epoch in any view. Only a threshold of operators can order another predecessor.
+- A single operator can order an epoch only if it is proven to be no weaker than its predecessor.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 
-_LISTED_BYTES = 200  # more than one epoch takes in a signed list
+_LISTED_BYTES = 200  # an upper bound for one epoch in a signed list
 
 
-async def check_making(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+async def check_making(facts: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
     """Check a plan that the operators ``signers`` ordered. Raises ``CEREMONY``, ``UNSUPPORTED``, ``EXISTS``,
     ``KEY_STATE``, ``STATE``, ``CANARY``, ``QUOTA``, ``QUORUM_RULE`` or ``SIGNATURE_MISSING``."""
-    check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=seat.quorum)
+    check_plan(plan, cluster=facts.roster.cluster, roster_digest=facts.roster_digest, quorum=facts.quorum)
     try:
         check_suite(plan.suite)
     except (RefusedError, UnavailableError) as error:
@@ -50,39 +50,42 @@ async def check_making(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequenc
             actual=plan.suite,
             next_step=error.next_step or "Choose another suite.",
         ) from None
-    seat.check_terms(plan)
-    newest = seat.keystore.newest_epoch(plan.key_id)
-    _check_number(seat, plan, newest)
-    entered = _last_entered(seat, plan.key_id)
-    before = None if newest is None else await seat.certificate_of(newest)
-    if entered is not None and (before is None or before.digest != entered.digest):
-        before = await seat.read(peek_certificate, entered.content)
+    facts.check_terms(plan)
+    newest = facts.keystore.newest_epoch(plan.key_id)
+    _check_number(facts, plan, newest)
+    in_ledger = _last_entered(facts, plan.key_id)
+    predecessor = None if newest is None else await facts.certificate_of(newest)
+    if in_ledger is not None and (predecessor is None or predecessor.digest != in_ledger.digest):
+        predecessor = await facts.read(peek_certificate, in_ledger.content)
     # The coordinator could withhold a key's first certificate, until one operator has got a weaker successor signed.
-    if before is None and plan.kind is CeremonyKind.GENERATE:
-        before = seat.predecessor(plan)
-    if before is not None:
-        _check_follows(seat, plan, before, newest, signers)
+    if predecessor is None and plan.kind is CeremonyKind.GENERATE:
+        predecessor = facts.predecessor(plan)
+    if predecessor is not None:
+        _check_follows(facts, plan, predecessor, newest, signers)
     elif plan.kind is CeremonyKind.ROTATE:
-        raise stale(seat, plan)
-    elif plan.is_first or len(signers) < seat.roster.operator_threshold:
-        _check_skipped(seat, plan, signers)
-    _check_room(seat, plan, signers)
+        raise stale(facts, plan)
+    elif plan.is_first or len(signers) < facts.roster.operator_threshold:
+        _check_skipped(facts, plan, signers)
+    _check_room(facts, plan, signers)
 
 
-def _last_entered(seat: CeremonyFacts, key_id: str) -> InForce | None:
-    """The key's highest certificate in any view. A plan could follow a lower one, and return to its weaker policy."""
+def _last_entered(facts: CeremonyFacts, key_id: str) -> InForce | None:
+    """Return the key's highest certificate in any view.
+
+    A plan that followed a lower one could restore its weaker policy.
+    """
     topic = key_topic(key_id)
-    entries = seat.sources.views().each(lambda view: view.entry(topic))
-    return max(entries, key=lambda each: topic.read(each).last)
+    entries = facts.sources.views().each(lambda view: view.entry(topic))
+    return max(entries, key=lambda entry: topic.read(entry).last)
 
 
-def _check_room(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
-    if len(signers) >= seat.roster.operator_threshold:
+def _check_room(facts: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+    if len(signers) >= facts.roster.operator_threshold:
         return
     tenths = 5 if plan.policy.canary else 9
     # The lists of all custodians must fit into one answer, or `key list` fails.
-    listable = MAX_ATTACHED // _LISTED_BYTES // len(seat.quorum.ids) * tenths // 10
-    if (held := seat.epochs.count()) >= listable:
+    listable = MAX_ATTACHED // _LISTED_BYTES // len(facts.quorum.ids) * tenths // 10
+    if (held := facts.epochs.count()) >= listable:
         raise RefusedError(
             Reason.QUOTA,
             "this custodian holds so many epochs that only the operators' threshold can order this one",
@@ -90,26 +93,26 @@ def _check_room(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str])
             actual=held,
             next_step="Destroy epochs that nothing needs.",
         )
-    most = MAX_EPOCHS * tenths // 10
+    epoch_limit = MAX_EPOCHS * tenths // 10
     # A drill can make this custodian lose an epoch, and a repair can bring it back later.
-    count = max(seat.keystore.epoch_count(), seat.sources.log.certificate_count())
+    count = max(facts.keystore.epoch_count(), facts.sources.log.certificate_count())
     # The coordinator could withhold one certificate of each key, and leave this custodian out of some of them.
-    count += 2 * seat.keystore.unfinished_keys()
+    count += 2 * facts.keystore.unfinished_keys()
     # The coordinator may rotate a canary at will, and one operator any key. No backup could then hold all epochs.
-    if count >= most:
+    if count >= epoch_limit:
         raise RefusedError(
             Reason.QUOTA,
             "this custodian has so many epochs that only the operators' threshold can order this one",
-            expected=f"fewer than {most} epochs, destroyed ones included",
+            expected=f"fewer than {epoch_limit} epochs, destroyed ones included",
             actual=count,
             next_step=f"Have more operators sign the plan. A backup holds at most {MAX_EPOCHS} epochs.",
         )
 
 
-def _check_number(seat: CeremonyFacts, plan: CeremonyPlan, newest: EpochRow | None) -> None:
+def _check_number(facts: CeremonyFacts, plan: CeremonyPlan, newest: EpochRow | None) -> None:
     """Raise ``EXISTS`` if another ceremony is using this epoch number, or if this custodian signed a certificate for
     this or a later number."""
-    store = seat.keystore
+    store = facts.keystore
     signed = store.signed_epoch(plan.key_id)
     # One operator could replace a key by a new one with a weaker policy.
     if plan.is_first and newest is not None:
@@ -142,22 +145,24 @@ def _check_number(seat: CeremonyFacts, plan: CeremonyPlan, newest: EpochRow | No
         )
 
 
-def _check_skipped(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
-    own = seat.keystore.newest_epoch(plan.key_id)
+def _check_skipped(facts: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[str]) -> None:
+    newest_held = facts.keystore.newest_epoch(plan.key_id)
     # A new custodian knows the key's numbers only from the ledger.
-    real = max(0 if own is None else own.epoch, seat.newest_number(plan.key_id))
-    # A restored custodian believes gaps of half the limit. One operator must get past what a coordinator has used up.
-    last = real + (MAX_SKIPPED // 2 if signers else MAX_SCHEDULED_GAP)
-    # Each plan raises the limit below, also one that makes no epoch. A coordinator could send any number of those.
-    if plan.epoch > last and len(signers) < seat.roster.operator_threshold:
+    highest_known = max(0 if newest_held is None else newest_held.epoch, facts.newest_number(plan.key_id))
+    # A restored custodian accepts gaps of half the limit. One operator must be able to skip the numbers that a
+    # coordinator has used up.
+    highest_allowed = highest_known + (MAX_SKIPPED // 2 if signers else MAX_SCHEDULED_GAP)
+    # Each plan raises the limit that is checked below, even if it creates no epoch. A coordinator could send any number
+    # of such plans.
+    if plan.epoch > highest_allowed and len(signers) < facts.roster.operator_threshold:
         raise RefusedError(
             Reason.CEREMONY,
             "the ceremony plan skips too many epoch numbers, unless more operators sign it",
-            expected=f"{real + 1}…{last}",
+            expected=f"{highest_known + 1}…{highest_allowed}",
             actual=plan.epoch,
             next_step=f"Write the order with `keyquorum key rotate --epoch {plan.epoch} --out FILE`, for them to sign.",
         )
-    seen = max(seat.keystore.seen_epoch(plan.key_id), real)
+    seen = max(facts.keystore.seen_epoch(plan.key_id), highest_known)
     # One plan could use up all epoch numbers, so that the key can never be rotated again.
     if plan.epoch > seen + MAX_SKIPPED:
         raise RefusedError(
@@ -171,58 +176,67 @@ def _check_skipped(seat: CeremonyFacts, plan: CeremonyPlan, signers: Sequence[st
 
 
 def _check_follows(
-    seat: CeremonyFacts, plan: CeremonyPlan, before: EpochCertificate, newest: EpochRow | None, signers: Sequence[str]
+    facts: CeremonyFacts,
+    plan: CeremonyPlan,
+    predecessor: EpochCertificate,
+    newest: EpochRow | None,
+    signers: Sequence[str],
 ) -> None:
     """Check that the plan names ``before``, the key's newest epoch, and that the new epoch may follow it.
-    ``newest`` is the newest one that this custodian has."""
+
+    ``newest`` is the newest epoch that this custodian has.
+    """
     # A plan could follow an older epoch, and so return to that epoch's weaker policy.
-    if before.digest != plan.certificate and not _follows_the_ledger(seat, plan, before, signers):
-        older = {held.certificate_digest for held in seat.epochs.of(plan.key_id)}
-        if plan.certificate not in older:
-            raise stale(seat, plan)
+    if predecessor.digest != plan.certificate and not _follows_the_ledger(facts, plan, predecessor, signers):
+        held_digests = {held.certificate_digest for held in facts.epochs.of(plan.key_id)}
+        if plan.certificate not in held_digests:
+            raise stale(facts, plan)
         raise RefusedError(
             Reason.CEREMONY,
             f"the ceremony plan names an older epoch of key {plan.key_id} than the newest",
-            expected=before.digest,
+            expected=predecessor.digest,
             actual=plan.certificate,
         )
     if newest is None or plan.epoch != newest.epoch + 1:
-        _check_skipped(seat, plan, signers)
+        _check_skipped(facts, plan, signers)
     # The coordinator may use canary keys, and may order faults on them.
-    if before.plan.policy.canary != plan.policy.canary:
+    if predecessor.plan.policy.canary != plan.policy.canary:
         raise RefusedError(
             Reason.CANARY,
             "a key cannot become a canary or stop being one after its first epoch",
-            expected=f"canary {str(before.plan.policy.canary).lower()}",
+            expected=f"canary {str(predecessor.plan.policy.canary).lower()}",
             actual=f"canary {str(plan.policy.canary).lower()}",
             next_step="Create another key.",
         )
-    _check_signers(seat, plan, before.plan, signers)
+    _check_signers(facts, plan, predecessor.plan, signers)
     if plan.kind is CeremonyKind.ROTATE:
-        is_newest = newest is not None and newest.epoch == before.plan.epoch
-        held = newest if is_newest else seat.keystore.epoch(plan.key_id, before.plan.epoch)
+        is_newest = newest is not None and newest.epoch == predecessor.plan.epoch
+        held = newest if is_newest else facts.keystore.epoch(plan.key_id, predecessor.plan.epoch)
         if held is None:
-            raise stale(seat, plan)
-        _check_rotates(seat, plan, before.plan, held)
+            raise stale(facts, plan)
+        _check_rotates(facts, plan, predecessor.plan, held)
 
 
 def _follows_the_ledger(
-    seat: CeremonyFacts, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]
+    facts: CeremonyFacts, plan: CeremonyPlan, predecessor: EpochCertificate, signers: Sequence[str]
 ) -> bool:
-    """Whether the plan makes a fresh epoch after the only one that the ledger accepts, which is not ``before``."""
+    """Return whether the plan makes a fresh epoch after the only one that the ledger accepts, which is not
+    ``before``."""
     if plan.kind is not CeremonyKind.GENERATE:
         return False
     # This custodian cannot see whether the plan weakens that epoch's policy.
-    if len(signers) < seat.roster.operator_threshold:
+    if len(signers) < facts.roster.operator_threshold:
         return False
-    return _replaces_imported(seat, plan, before) or _replaces_left_out(seat, plan)
+    return _replaces_imported(facts, plan, predecessor) or _replaces_left_out(facts, plan)
 
 
-def _replaces_left_out(seat: CeremonyFacts, plan: CeremonyPlan) -> bool:
-    """Whether the log lacks the key's highest certificate, and the plan follows the log's newest epoch. That
-    certificate is void under the new roster, so the key could otherwise never have another epoch."""
-    view = seat.sources.views().newest
-    highest = _last_entered(seat, plan.key_id)
+def _replaces_left_out(facts: CeremonyFacts, plan: CeremonyPlan) -> bool:
+    """Return whether the log lacks the key's highest certificate, and the plan follows the log's newest epoch.
+
+    That certificate is rejected under the new roster, so the key could otherwise never have another epoch.
+    """
+    view = facts.sources.views().newest
+    highest = _last_entered(facts, plan.key_id)
     if highest is None or view.log.index_of(highest.digest) is not None:
         return False
     if (in_log := view.entry(key_topic(plan.key_id))) is not None:
@@ -230,20 +244,23 @@ def _replaces_left_out(seat: CeremonyFacts, plan: CeremonyPlan) -> bool:
     return view.value(old_key(plan.key_id)).certificate == plan.certificate != ""
 
 
-def _replaces_imported(seat: CeremonyFacts, plan: CeremonyPlan, before: EpochCertificate) -> bool:
-    """Whether the plan follows the imported epoch, which this custodian lacks. A repair is impossible if that epoch is
-    destroyed or lost."""
+def _replaces_imported(facts: CeremonyFacts, plan: CeremonyPlan, predecessor: EpochCertificate) -> bool:
+    """Return whether the plan follows the imported epoch, which this custodian lacks.
+
+    A repair is impossible if that epoch is destroyed or lost.
+    """
     topic = old_key(plan.key_id)
-    views = seat.sources.views()
-    # The ledger takes only a successor of its own import. A liar's list in a lost fork must not forbid that one.
+    views = facts.sources.views()
+    # The ledger accepts only a successor of its own import. A malicious custodian's list in a lost fork must not forbid
+    # that successor.
     imported = topic.read(views.newest.entry(topic) or next(iter(views.lost(topic)), None))
-    return imported.certificate == plan.certificate != "" and before.plan.epoch <= imported.epoch
+    return imported.certificate == plan.certificate != "" and predecessor.plan.epoch <= imported.epoch
 
 
-def _check_signers(seat: CeremonyFacts, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:
-    """One operator can order an epoch. A change that is not proven harmless needs the operators' threshold."""
-    changed = needs_threshold(before, plan) if plan.ordered_by is OrderedBy.OPERATORS else ()
-    needed = seat.roster.operator_threshold
+def _check_signers(facts: CeremonyFacts, plan: CeremonyPlan, predecessor: CeremonyPlan, signers: Sequence[str]) -> None:
+    """One operator can order an epoch, but a change that is not proven harmless needs the operators' threshold."""
+    changed = needs_threshold(predecessor, plan) if plan.ordered_by is OrderedBy.OPERATORS else ()
+    needed = facts.roster.operator_threshold
     # A thief of one operator's key could weaken the key.
     if changed and len(signers) < needed:
         raise RefusedError(
@@ -255,7 +272,7 @@ def _check_signers(seat: CeremonyFacts, plan: CeremonyPlan, before: CeremonyPlan
         )
 
 
-def _check_rotates(seat: CeremonyFacts, plan: CeremonyPlan, before: CeremonyPlan, newest: EpochRow) -> None:
+def _check_rotates(facts: CeremonyFacts, plan: CeremonyPlan, predecessor: CeremonyPlan, newest: EpochRow) -> None:
     # A rotation needs the seeds of the epoch before it.
     if newest.state != ACTIVE:
         raise StateError(
@@ -265,36 +282,36 @@ def _check_rotates(seat: CeremonyFacts, plan: CeremonyPlan, before: CeremonyPlan
             actual=newest.state,
             next_step="Generate the next epoch independently of this one: keyquorum key rotate --fresh.",
         )
-    kept = seat.keystore.token_seeds
-    if kept is not None and not kept.hashes:
+    token_seeds = facts.keystore.token_seeds
+    if token_seeds is not None and not token_seeds.hashes:
         raise StateError(
             Reason.KEY_STATE,
             "this custodian cannot take part in a rotation: its hardware module cannot hash its keys",
             expected="a module whose C_DigestKey accepts seeds",
             actual="a module that refuses them",
-            next_step=f"Rotate without {seat.me}. Then: keyquorum key repair {plan.key_id} --custodian {seat.me}",
-            details={"stale": seat.me},
+            next_step=f"Rotate without {facts.me}. Then: keyquorum key repair {plan.key_id} --custodian {facts.me}",
+            details={"stale": facts.me},
         )
     # Under another rule, the seeds have other holders.
-    if before.quorum != plan.quorum:
+    if predecessor.quorum != plan.quorum:
         raise RefusedError(
             Reason.QUORUM_RULE,
             "a rotation cannot change the committee or the quorum rule",
-            expected=before.quorum,
+            expected=predecessor.quorum,
             actual=plan.quorum,
             next_step="Generate the key's next epoch for the new rule.",
         )
-    check_order(plan, before, seat.now(), activated_at=before.created_at, retired_at=newest.retired_at)
+    check_order(plan, predecessor, facts.now(), activated_at=predecessor.created_at, retired_at=newest.retired_at)
 
 
-def stale(seat: CeremonyFacts, plan: CeremonyPlan) -> StateError:
-    """The error for a plan that names a newer epoch than this custodian has."""
-    newest = seat.keystore.newest_epoch(plan.key_id)
+def stale(facts: CeremonyFacts, plan: CeremonyPlan) -> StateError:
+    """Return the error for a plan that names a newer epoch than this custodian has."""
+    newest = facts.keystore.newest_epoch(plan.key_id)
     return StateError(
         Reason.KEY_STATE,
         f"this custodian is stale: it does not have the newest epoch of key {plan.key_id}",
         expected=f"the epoch with certificate {plan.certificate}",
         actual=f"epoch {newest.epoch}" if newest else "none",
-        next_step=f"Repair it: keyquorum key repair {plan.key_id} --custodian {seat.me}",
-        details={"stale": seat.me},
+        next_step=f"Repair it: keyquorum key repair {plan.key_id} --custodian {facts.me}",
+        details={"stale": facts.me},
     )

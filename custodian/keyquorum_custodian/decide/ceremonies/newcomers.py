@@ -1,6 +1,7 @@
 """Finds the custodians whose present keys this custodian's admin may never have approved.
 
-Invariant: the first seeds of a key that go to new keys need the admin's approval, whatever the ceremony is called.
+Invariant: the admin must approve the first time that seeds of a key go to a custodian's new keys, whatever the kind of
+the ceremony.
 """
 
 from __future__ import annotations
@@ -11,62 +12,66 @@ from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 
 
-async def is_for_newcomer(seat: CeremonyFacts, plan: CeremonyPlan) -> bool:
-    """Whether a repair is this custodian's first gift to keys that have joined the key in a rotation."""
-    if plan.kind is not CeremonyKind.REPAIR or plan.target == seat.me:
+async def is_for_newcomer(facts: CeremonyFacts, plan: CeremonyPlan) -> bool:
+    """Return whether a repair is the first time that this custodian gives seeds to keys that joined in a rotation."""
+    if plan.kind is not CeremonyKind.REPAIR or plan.target == facts.me:
         return False
-    return await _is_new(seat, plan.target, plan.key_id, plan.epoch, if_unknown=False)
+    return await _is_new(facts, plan.target, plan.key_id, plan.epoch, if_unknown=False)
 
 
-async def newcomers(seat: CeremonyFacts, plan: CeremonyPlan, *, of_all_keys: bool = False) -> list[str]:
-    """The holders of a renewed key whose keys this custodian's admin may never have approved. With ``of_all_keys``,
-    also those that are new to any other key that this custodian holds."""
+async def newcomers(facts: CeremonyFacts, plan: CeremonyPlan, *, of_all_keys: bool = False) -> list[str]:
+    """Return the holders of a renewed key whose keys this custodian's admin may never have approved.
+
+    With ``of_all_keys``, also those that are new to any other key that this custodian holds.
+    """
     if plan.kind is not CeremonyKind.GENERATE or plan.is_first:
         return []
     # One approval covers all keys. The coordinator could ask first about one that shows no newcomer, such as a canary.
-    others = [held for held in seat.epochs.all() if held.retired_at is None] if of_all_keys else []
-    epochs = {held.key_id: held.epoch for held in others} | {plan.key_id: plan.epoch}
-    new = []
+    other_epochs = [held for held in facts.epochs.all() if held.retired_at is None] if of_all_keys else []
+    epochs = {held.key_id: held.epoch for held in other_epochs} | {plan.key_id: plan.epoch}
+    new_holders = []
     for name in plan.quorum.ids:
         for key_id, epoch in epochs.items():
-            if await _is_new(seat, name, key_id, epoch, if_unknown=True):
-                new.append(name)
+            if await _is_new(facts, name, key_id, epoch, if_unknown=True):
+                new_holders.append(name)
                 break
-    return new
+    return new_holders
 
 
-async def _is_new(seat: CeremonyFacts, name: str, key_id: str, epoch: int, *, if_unknown: bool) -> bool:
-    """Whether ``name`` has changed its keys since the key's last *generate*, and has had no gift since."""
-    rosters = _rosters_with_keys_of(seat, name)
-    for gift in seat.keystore.gifts_of(key_id):
-        earlier = CeremonyPlan.parse(gift.plan)
-        if earlier.target == name and earlier.roster_digest in rosters:
+async def _is_new(facts: CeremonyFacts, name: str, key_id: str, epoch: int, *, if_unknown: bool) -> bool:
+    """Return whether ``name`` has changed its keys since the key's last *generate*, and has received no seeds from this
+    custodian since.
+    """
+    rosters = _rosters_with_keys_of(facts, name)
+    for gift in facts.keystore.gifts_of(key_id):
+        earlier_plan = CeremonyPlan.parse(gift.plan)
+        if earlier_plan.target == name and earlier_plan.roster_digest in rosters:
             return False
-    row = seat.keystore.epoch_before(key_id, epoch + 1)
+    row = facts.keystore.epoch_before(key_id, epoch + 1)
     while row is not None:
-        made = (await seat.work(peek_certificate, row.certificate)).plan
-        if made.roster_digest not in rosters:
+        certified_plan = (await facts.work(peek_certificate, row.certificate)).plan
+        if certified_plan.roster_digest not in rosters:
             return True
         # Admins approve the holders of a renewed key. A canary protects nothing.
-        if made.kind is CeremonyKind.GENERATE or made.policy.canary:
+        if certified_plan.kind is CeremonyKind.GENERATE or certified_plan.policy.canary:
             return False
         # No roster before the first one can have other keys, so the earlier epochs need not be read.
-        if seat.certificates.roster(made.roster_digest).version == 1:
+        if facts.certificates.roster(certified_plan.roster_digest).version == 1:
             return False
-        row = seat.keystore.epoch_before(key_id, row.epoch)
+        row = facts.keystore.epoch_before(key_id, row.epoch)
     return if_unknown
 
 
-def _rosters_with_keys_of(seat: CeremonyFacts, name: str) -> set[str]:
-    """The digests of the last rosters that all have the present keys of this custodian."""
-    found: set[str] = set()
-    now = seat.roster.custodian(name)
-    digest = seat.roster_digest
-    while seat.keystore.roster_payload(digest) is not None:
-        roster = seat.certificates.roster(digest)
+def _rosters_with_keys_of(facts: CeremonyFacts, name: str) -> set[str]:
+    """Return the digests of the latest unbroken series of rosters that contain the present keys of ``name``."""
+    digests: set[str] = set()
+    present = facts.roster.custodian(name)
+    digest = facts.roster_digest
+    while facts.keystore.roster_payload(digest) is not None:
+        roster = facts.certificates.roster(digest)
         # Operators could bring back keys that were replaced after a theft.
-        if not any(each.id == name and now.has_keys_of(each) for each in roster.custodians):
+        if not any(custodian.id == name and present.has_keys_of(custodian) for custodian in roster.custodians):
             break
-        found.add(digest)
+        digests.add(digest)
         digest = roster.previous
-    return found
+    return digests

@@ -1,11 +1,11 @@
-"""Whether this custodian gives its seeds of an epoch to another one, or takes them.
+"""Decides whether this custodian gives its seeds of an epoch to another custodian, or receives them.
 
 Invariants:
 
-- Seeds leave only for a holder under the epoch's own rule, with the keys that the roster names.
-- A *repair* is for the keys that the epoch was certified with. New keys need a *replace*, and a decided roster.
-- No epoch comes back after its erasure. A custodian takes only an epoch that is decided, or older than the ledger's say
-  and vouched for.
+- Seeds go only to a holder under the epoch's own quorum rule, with the keys that the roster names.
+- A *repair* is for the keys that the epoch was certified with. New keys need a *replace*, and a committed roster.
+- No epoch comes back after its erasure. A custodian accepts an epoch only if it is committed, or if it predates the
+  ledger's certificates and a quorum or the operators vouch for it.
 """
 
 from __future__ import annotations
@@ -20,77 +20,77 @@ from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.records import ACTIVE, DESTROYED, CeremonyRecordRow, EpochRow, cannot_give
 
 
-async def check_rebuilding(seat: CeremonyFacts, plan: CeremonyPlan, envelope: bytes) -> None:
+async def check_rebuilding(facts: CeremonyFacts, plan: CeremonyPlan, envelope: bytes) -> None:
     """Check a new plan. ``envelope`` is the epoch certificate that the plan names.
 
     Raises ``CEREMONY``, ``KEY_STATE``, ``EXISTS``, ``UNSUPPORTED``, ``ROSTER``, ``SIGNATURE…``.
     """
-    certificate = await seat.certificates.open(envelope, seat.work)
-    check_plan(plan, cluster=seat.roster.cluster, roster_digest=seat.roster_digest, quorum=certificate.plan.quorum)
+    certificate = await facts.certificates.open(envelope, facts.work)
+    check_plan(plan, cluster=facts.roster.cluster, roster_digest=facts.roster_digest, quorum=certificate.plan.quorum)
     # A coordinator could send another certificate than the one that the plan was ordered for.
     _require_in_plan("certificate", expected=plan.certificate, actual=certificate.digest)
     # A plan could name a harmless key or epoch, together with the certificate of another one.
     _require_in_plan("key", expected=plan.key_id, actual=certificate.plan.key_id)
     _require_in_plan("epoch", expected=plan.epoch, actual=certificate.plan.epoch)
-    # It could have the seeds sent under weaker encryption than the epoch promises.
+    # A plan could have the seeds sent under weaker encryption than the epoch promises.
     _require_in_plan("suite", expected=plan.suite, actual=certificate.plan.suite)
-    # Its author could show a real key as a canary to those who sign and approve it.
+    # The plan's author could show a real key as a canary to those who sign and approve it.
     _require_in_plan("policy", expected=plan.policy, actual=certificate.plan.policy)
-    row = seat.keystore.epoch(plan.key_id, plan.epoch)
-    seat.require_not_erased(plan.key_id, plan.epoch)
+    row = facts.keystore.epoch(plan.key_id, plan.epoch)
+    facts.require_not_erased(plan.key_id, plan.epoch)
     # A quorum of an earlier roster could invent an epoch.
-    if not _is_older_than_ledger(seat, certificate):
-        seat.require_committed(certificate)
-    if plan.target == seat.me:
-        await _check_lacks(seat, plan, row, certificate)
+    if not _is_older_than_ledger(facts, certificate):
+        facts.require_committed(certificate)
+    if plan.target == facts.me:
+        await _check_lacks(facts, plan, row, certificate)
     else:
-        await _check_holds(seat, plan, row, certificate)
+        await _check_holds(facts, plan, row, certificate)
 
 
-def _is_older_than_ledger(seat: CeremonyFacts, certificate: EpochCertificate) -> bool:
-    """Whether the epoch can be from the time before the ledger decided."""
+def _is_older_than_ledger(facts: CeremonyFacts, certificate: EpochCertificate) -> bool:
+    """Return whether the epoch can be from the time before the ledger recorded certificates."""
     plan = certificate.plan
-    if seat.certificates.roster(plan.roster_digest).cluster_id:
+    if facts.certificates.roster(plan.roster_digest).cluster_id:
         return False
-    first = seat.span(plan.key_id).first
+    first = facts.span(plan.key_id).first
     return not first or plan.epoch < first
 
 
 def require_vouched(
-    seat: CeremonyFacts, row: CeremonyRecordRow, certificate: EpochCertificate, previous_owners: Collection[str]
+    facts: CeremonyFacts, row: CeremonyRecordRow, certificate: EpochCertificate, previous_owners: Collection[str]
 ) -> None:
-    """Check that an epoch that is not in the ledger is real. An honest custodian gives only what it holds."""
-    if not _is_older_than_ledger(seat, certificate) or certificate.plan.roster_digest == seat.roster_digest:
+    """Check that an epoch that is not in the ledger is authentic. An honest custodian gives only what it holds."""
+    if not _is_older_than_ledger(facts, certificate) or certificate.plan.roster_digest == facts.roster_digest:
         return
-    is_quorum = seat.quorum.is_qualified(set(previous_owners) & set(seat.quorum.ids))
+    is_quorum = facts.quorum.is_qualified(set(previous_owners) & set(facts.quorum.ids))
     # If this custodian has missed a roster, replaced keys and corrupt custodians can be a quorum.
-    if is_quorum and seat.is_imported(certificate):
+    if is_quorum and facts.is_imported(certificate):
         return
-    if len(row.signers) >= seat.roster.operator_threshold:
+    if len(row.signers) >= facts.roster.operator_threshold:
         return
-    needed = "a committed import with this epoch" if is_quorum else f"gifts of {seat.quorum.words()}"
+    needed = "a committed import with this epoch" if is_quorum else f"gifts of {facts.quorum.words()}"
     raise RefusedError(
         Reason.CEREMONY,
         f"epoch {row.epoch} of key {row.key_id} is from an earlier roster, and too few custodians vouch for it",
         expected=f"{needed}, or an order of the operators' threshold",
         actual=f"gifts of {', '.join(sorted(previous_owners)) or 'nobody'}",
         next_step=f"If the epoch is real, operators order: keyquorum key repair {row.key_id} --epoch {row.epoch}"
-        f" --custodian {seat.me}",
+        f" --custodian {facts.me}",
     )
 
 
 async def _check_lacks(
-    seat: CeremonyFacts, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate
+    facts: CeremonyFacts, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate
 ) -> None:
     if row is None:
         return
-    held = await seat.certificate_of(row)
+    held = await facts.certificate_of(row)
     if row.state == DESTROYED:
         raise _destroyed(row)
     if held.digest != certificate.digest:
         raise refused(
-            f"{seat.me} has another certificate for this epoch: the epoch was made twice",
-            [seat.me],
+            f"{facts.me} has another certificate for this epoch: the epoch was made twice",
+            [facts.me],
             expected=held.digest,
             actual=certificate.digest,
         )
@@ -103,7 +103,7 @@ async def _check_lacks(
 
 
 async def _check_holds(
-    seat: CeremonyFacts, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate
+    facts: CeremonyFacts, plan: CeremonyPlan, row: EpochRow | None, certificate: EpochCertificate
 ) -> None:
     if row is None:
         raise StateError(
@@ -111,23 +111,23 @@ async def _check_holds(
             f"this custodian cannot help: it does not have epoch {plan.epoch} of key {plan.key_id} either",
             expected="an epoch that this custodian holds",
             actual="none",
-            details={"stale": seat.me},
+            details={"stale": facts.me},
         )
     if row.state == DESTROYED:
         raise _destroyed(row)
     # A restored custodian could hand out seeds that the others have destroyed.
-    seat.restore_state.require_served(row.key_id, row.epoch)
-    if seat.keystore.token_seeds is not None:
+    facts.restore_state.require_served(row.key_id, row.epoch)
+    if facts.keystore.token_seeds is not None:
         raise cannot_give()
-    held = (await seat.certificate_of(row)).digest
+    held_digest = (await facts.certificate_of(row)).digest
     # Real seeds could be given out under the committee of an invented certificate.
-    if held != certificate.digest:
-        raise refused(f"{seat.me} has another certificate for this epoch", [seat.me], expected=held)
-    now = seat.roster.custodian(plan.target)
+    if held_digest != certificate.digest:
+        raise refused(f"{facts.me} has another certificate for this epoch", [facts.me], expected=held_digest)
+    present = facts.roster.custodian(plan.target)
     # The coordinator could hide the roster that replaces the target's stolen keys.
-    seat.require_current(seat.now())
-    then = seat.certificates.certified(certificate, plan.target)
-    expected = CeremonyKind.REPAIR if then is not None and now.has_keys_of(then) else CeremonyKind.REPLACE
+    facts.require_current(facts.now())
+    certified = facts.certificates.certified(certificate, plan.target)
+    expected = CeremonyKind.REPAIR if certified is not None and present.has_keys_of(certified) else CeremonyKind.REPLACE
     # A repair needs no threshold of operators. It must not give seeds to a custodian with new keys.
     if plan.kind is not expected:
         raise RefusedError(
@@ -141,7 +141,7 @@ async def _check_holds(
             ),
         )
     # A rival roster could win, and the seeds would stay with a machine that never was a custodian.
-    if plan.kind is CeremonyKind.REPLACE and not seat.has_committed_keys(plan.target):
+    if plan.kind is CeremonyKind.REPLACE and not facts.has_committed_keys(plan.target):
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
             f"the roster with the new keys of {plan.target} is not committed yet",

@@ -1,7 +1,7 @@
-"""What all views agree on about an owner's name. :class:`Names` has the rules for one view.
+"""Combines what all views say about an owner's name. :class:`Names` has the rules for one view.
 
-Invariant: a name has an identity only if every view gives it the same one. A fact that gives a right must hold in all
-views, and one view is enough for a fact that restricts.
+Invariant: a name has an identity only if every view gives it the same one. A fact that grants a right must hold in all
+views, whereas one view is enough for a fact that restricts.
 """
 
 from __future__ import annotations
@@ -19,18 +19,19 @@ T = TypeVar("T")
 
 
 class NameControl:
-    """Methods raise as those of :class:`Names`."""
+    """Asks :class:`Names` in every view. The methods raise the same errors as those of :class:`Names`."""
 
     def __init__(self, files: OwnerFiles, sources: Sources) -> None:
         self.files = files
         self.sources = sources
 
     def require(self, check: Callable[[Names], T], *, right: str = "") -> T:
-        """:meth:`Views.require`, for a check that reads names."""
+        """Run a check that reads names in every view, as :meth:`Views.require` does."""
         return self.sources.views().require(lambda view: check(Names(view, self.files)), right=right)
 
     def _each(self, ask: Callable[[Names], T]) -> list[T]:
-        # Transfers are final, so the decided state adds nothing. Each check that gives a right needs them decided.
+        # Transfers are final, so the committed state adds nothing. Each check that grants a right requires them to be
+        # committed.
         return self.sources.views().latest.each(lambda view: ask(Names(view, self.files)))
 
     def identity(self, name: str) -> PublicIdentity:
@@ -56,19 +57,21 @@ class NameControl:
         return all(self._each(lambda names: names.awaits_file(name, identity)))
 
     def earlier(self, name: str) -> list[PublicIdentity]:
-        """The retired identities that had this name."""
-        first, *others = self._each(lambda names: [each for chain in names.chains(name) for each in chain])
-        return [each for each in first if all(each in other for other in others)]
+        """Return the retired identities that had this name."""
+        first, *others = self._each(lambda names: [identity for chain in names.chains(name) for identity in chain])
+        return [identity for identity in first if all(identity in other for other in others)]
 
     def is_retired_for_good(self, identity: PublicIdentity) -> bool:
         return self.sources.views().newest.decided(retired(identity.fingerprint)) is not None
 
     def is_closed_to(self, name: str, fingerprint: str) -> bool:
-        """Whether an owner with another name has inherited this one for good, and not from this identity."""
-        decided = self.sources.views().newest.decided
-        first = transferred(name).read(decided(transferred(name)))
-        steps = steps_from(first, decided) if first else []
+        """Return whether a committed chain of transfers has passed this name to an owner with another name, and this
+        identity's own chain does not lead to that owner.
+        """
+        committed = self.sources.views().newest.decided
+        chain_start = transferred(name).read(committed(transferred(name)))
+        steps = steps_from(chain_start, committed) if chain_start else []
         if not steps or steps[-1][0].heir == name:
             return False
-        own = steps_from(fingerprint, decided)
-        return not own or own[-1][0].heir_fingerprint != steps[-1][0].heir_fingerprint
+        identity_steps = steps_from(fingerprint, committed)
+        return not identity_steps or identity_steps[-1][0].heir_fingerprint != steps[-1][0].heir_fingerprint

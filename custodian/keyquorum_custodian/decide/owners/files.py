@@ -1,6 +1,6 @@
-"""What this custodian's folder says about owners. The ledger has only digests of their requests to join.
+"""What this custodian's folder says about owners. The ledger has only the digests of their join requests.
 
-Invariant: a file gives a name to one identity. It counts only while no view has removed that owner (:mod:`.members`).
+Invariant: a file gives a name to one identity. It is valid only while no view has removed that owner (:mod:`.members`).
 """
 
 from __future__ import annotations
@@ -14,19 +14,22 @@ from keyquorum_core.encoding.names import MAX_INTEGER
 
 
 class OwnerFiles(Protocol):
-    """The owners whom the admin has added, or whose keys have come from the board."""
+    """The owners whom the admin has added, or whose keys have come from the coordinator's board of join requests."""
 
     def identity(self, name: str) -> PublicIdentity:
-        """Raises ``UNKNOWN_OWNER`` unless the file counts."""
+        """Return the owner's identity. Raises ``UNKNOWN_OWNER`` unless its file is valid."""
 
     def in_file(self, name: str) -> PublicIdentity | None:
-        """Also if the file no longer counts, as in the next two methods."""
+        """Return the identity in the owner's file even if the file is no longer valid.
+
+        The next two methods do the same.
+        """
 
     def in_files(self) -> Mapping[str, PublicIdentity]: ...
     def fingerprint_in_file(self, name: str) -> str: ...
 
     def request_of(self, name: str) -> str:
-        """The digest of the owner's request to join. Empty if the admin has added it."""
+        """Return the digest of the owner's join request, or an empty string if the admin has added the owner."""
 
     def requests(self) -> Mapping[str, str]: ...
     def for_drills(self, name: str) -> bool: ...
@@ -38,18 +41,21 @@ class JoinRequests(Protocol):
     def is_known(self, digest: str) -> bool: ...
 
     def of(self, digest: str) -> str:
-        """The fingerprint in it. For an unknown request it is a text that no other request has."""
+        """Return the fingerprint in the request. For an unknown request, return a string that no other request has."""
 
     def added(self, name: str) -> tuple[str, str]:
-        """The digests of the list of members at the last ``owner add``, and of the name's request in it."""
+        """Return the digests of the list of members at the last ``owner add``, and of the name's request in it."""
 
     def by_admin(self, request: str) -> str:
-        """The fingerprint that the admin has added while this request was listed."""
+        """Return the fingerprint that the admin has added while this request was listed."""
 
 
 class Added(NamedTuple):
-    """This identity could use the epochs in the ledger's decided ``history``, and perhaps others with dates up to
-    ``until``. There is no end while its file is there."""
+    """An identity that the admin has added.
+
+    It could use the epochs in the ledger's committed ``history``, and perhaps others with dates up to ``until``, which
+    is unlimited while its file exists.
+    """
 
     fingerprint: str
     until: int = MAX_INTEGER
@@ -62,4 +68,4 @@ class AddedByAdmin(Protocol):
     def of(self, name: str) -> Added | None: ...
 
     def confirm(self, name: str, fingerprint: str) -> None:
-        """Records it, before it gets a key."""
+        """Record that this identity has the name. Call this before it gets a key."""

@@ -1,9 +1,9 @@
-"""Whether the operators' list of members has an owner. The views must have the document ``ADMITTED``.
+"""Checks that the operators' list of members contains an owner. The views must include the document ``ADMITTED``.
 
 Invariants:
 
-- An owner from the board counts only while the list gives its name to its request.
-- An owner whom the admin has added counts until a list ends an entry that may be this owner's.
+- An owner that joined through a request is valid only while the list gives its name to that request.
+- An owner whom the admin has added is valid until a list drops an entry that may be this owner's.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def require_member(view: View, name: str, request: str) -> None:
 
 
 def require_listed(view: View, name: str, request: str) -> None:
-    """As :func:`require_member`, but the list need not be valid now. A change in the ledger is read only once."""
+    """Like :func:`require_member`, but the list need not be valid now. A change in the ledger is read only once."""
     _require_in(view.last(ADMITTED), name, request)
 
 
@@ -41,19 +41,21 @@ def _require_in(members: Accepted[frozenset[tuple[str, str]]] | None, name: str,
 
 
 def require_not_removed(view: View, name: str, identity: PublicIdentity, requests: JoinRequests) -> None:
-    """For an owner whom the admin has added. Raises :class:`RefusedError` (``UNKNOWN_OWNER``)."""
+    """Check an owner whom the admin has added. Raises :class:`RefusedError` (``UNKNOWN_OWNER``)."""
     members = view.last(ADMITTED)
-    entries = possible_entries(view, name, identity.fingerprint, requests) if members else []
-    if members is None or not entries:
+    holdings = possible_entries(view, name, identity.fingerprint, requests) if members else []
+    if members is None or not holdings:
         return
-    passed_on = view.entry(renamed(name))
+    reassignment = view.entry(renamed(name))
     # If its entry returned, the file would get the keys of the holders in between.
-    was_replaced = passed_on is not None and any(0 < each.leaf < passed_on.index for each in entries)
+    was_replaced = reassignment is not None and any(0 < holding.leaf < reassignment.index for holding in holdings)
     leaf = view.log.index_of(members.digest)
     # A list that is neither accepted nor in the log restricts whatever its version.
     version = members.version if leaf is not None or view.is_accepted(ADMITTED) else MAX_INTEGER
     # The coordinator could withhold the request, so that the owner's file never comes under the list.
-    is_unlisted = any((name, each.request) not in members.value and each.is_before(leaf, version) for each in entries)
+    is_unlisted = any(
+        (name, holding.request) not in members.value and holding.is_before(leaf, version) for holding in holdings
+    )
     if was_replaced or is_unlisted:
         raise RefusedError(
             Reason.UNKNOWN_OWNER,

@@ -1,8 +1,8 @@
-"""Decides who gets the keys that depend on an owner's name alone (docs/spec/transfer.md, "Keys of a name").
+"""Decides who gets the keys that are derived from an owner's name alone (docs/spec/transfer.md, "Keys of a name").
 
 Invariants:
 
-- Under each name, an epoch belongs to at most one identity: its holder. Only transfers pass it on from there.
+- Under each name, an epoch belongs to at most one identity, its *holder*. Only a transfer passes it on.
 - An epoch whose holder is in doubt belongs to no one.
 - An owner whom this custodian's admin has added gets all epochs of its name.
 """
@@ -26,7 +26,9 @@ _NO_ONE: Final = ""
 
 
 class _Mark(NamedTuple):
-    """From this leaf on, a request had the name, or a chain of transfers began at a fingerprint."""
+    """From the ledger index ``leaf`` on, the request ``digest`` had the name, or its chain of transfers began at that
+    fingerprint.
+    """
 
     leaf: int
     digest: str
@@ -41,18 +43,24 @@ class NameKeys:
     added: AddedByAdmin
 
     def require(self, name: str, epoch: Epoch, *, was_absent: bool = False) -> None:
-        """The identity that controls this name may get this epoch's keys. Raises ``POLICY``, ``STORAGE``, and as
-        :meth:`Names.identity`."""
+        """Check that the identity that controls this name may get this epoch's keys.
+
+        Raises ``POLICY``, ``STORAGE``, and as :meth:`Names.identity`.
+        """
         if epoch.policy.canary:
             return
         user = self.names.identity(name).fingerprint
         if self.names.acting_for(name) == name and not self.names.files.request_of(name):
             self.added.confirm(name, user)  # this custodian's own admin has given it the name
             return
-        made = self.names.view.log.index_of(epoch.certificate_digest) or 0
+        epoch_index = self.names.view.log.index_of(epoch.certificate_digest) or 0
         # This custodian has not seen when a ceremony without it took place, and a plan can be dated ahead.
-        holder = self._holder(name, made, epoch.created_at - (PLAN_SKEW if was_absent else 0))
-        if holder is None or holder == user or (epoch.policy.recoverable and self._is_recovered(name, made, user)):
+        holder = self._holder(name, epoch_index, epoch.created_at - (PLAN_SKEW if was_absent else 0))
+        if (
+            holder is None
+            or holder == user
+            or (epoch.policy.recoverable and self._is_recovered(name, epoch_index, user))
+        ):
             return
         steps = self.names.steps_between(holder, user)
         # Operators could read any owner's files by giving its name to another identity, also to an earlier one.
@@ -60,32 +68,36 @@ class NameKeys:
             why = f"another identity {'had' if holder else 'may have had'} the name {name}"
             advice = " If it was this owner's, the custodian's admin runs `keyquorum-custodian owner add`."
             raise not_inherited(name, epoch, why, advice)
-        by_operators = [mark for step, mark in steps if step.by_operators]
+        by_operators = [entry for step, entry in steps if step.by_operators]
         # A new log could have an owner's step in place of the operators' one.
-        if (last := self.names.view.entry(recovered(name))) is not None and not self.names.view.is_committed(last):
-            by_operators.append(last)
-        for mark in by_operators:
-            self.names.require_recoverable(name, epoch, mark)
+        if (recovery := self.names.view.entry(recovered(name))) is not None and not self.names.view.is_committed(
+            recovery
+        ):
+            by_operators.append(recovery)
+        for entry in by_operators:
+            self.names.require_recoverable(name, epoch, entry)
 
-    def _holder(self, name: str, made: int, date: int) -> str | None:
-        """The holder of the epoch with this leaf and date. None if nothing is known about the name."""
+    def _holder(self, name: str, epoch_index: int, date: int) -> str | None:
+        """Return the holder of the epoch with this ledger index and date, or None if nothing is known about the
+        name."""
         chains = self._chains(name)
-        marks = [_Mark(each.index, renamed(name).read(each)) for each in listings(self.names.view, name)]
-        heir = self._other_new_owner(name, made, chains)
+        listed = [_Mark(entry.index, renamed(name).read(entry)) for entry in listings(self.names.view, name)]
+        new_owner = self._other_new_owner(name, epoch_index, chains)
         added = self.added.of(name)
-        in_ledger = heir or self._listed(name, made, marks, chains)
+        in_ledger = new_owner or self._listed(name, epoch_index, listed, chains)
         if added is None or date > added.until or in_ledger == added.fingerprint:
             return in_ledger
-        if heir and self.names.view.before(retired(added.fingerprint), made):
-            return heir
-        mark = _last_before(marks, made)
+        if new_owner and self.names.view.before(retired(added.fingerprint), epoch_index):
+            return new_owner
+        listing = _last_before(listed, epoch_index)
         entries = possible_entries(self.names.view, name, added.fingerprint, self.requests)
-        replaced = [each.request for each in entries if mark and 0 < each.leaf < mark.leaf]
+        replaced = [holding.request for holding in entries if listing and 0 < holding.leaf < listing.leaf]
         if any(map(self.requests.is_known, replaced)):
             return in_ledger
-        # An unknown request may have ended the admin's file only here. A late certificate may have been late only here.
+        # An unknown request may have invalidated the admin's file only at this custodian, and a late certificate may
+        # have been late only here.
         is_in_doubt = replaced or (
-            added.until < MAX_INTEGER and made and self.names.view.log.knows(added.history, made)
+            added.until < MAX_INTEGER and epoch_index and self.names.view.log.knows(added.history, epoch_index)
         )
         if is_in_doubt and in_ledger is not None and not self.names.leads_to(added.fingerprint, in_ledger):
             return _NO_ONE
@@ -93,34 +105,41 @@ class NameKeys:
 
     def _chains(self, name: str) -> list[_Mark]:
         topic = transferred(name)
-        return [_Mark(each.index, topic.read(each)) for each in self.names.view.history(topic)]
+        return [_Mark(entry.index, topic.read(entry)) for entry in self.names.view.history(topic)]
 
     def _other_new_owner(self, name: str, leaf: int, chains: list[_Mark]) -> str | None:
-        """The owner with another name that controlled this one at the leaf."""
+        """Return the owner with another name that controlled this name at the ledger index."""
         if (chain := _last_before(chains, leaf)) is None:
             return None
         last, _ = steps_from(chain.digest, lambda topic: self.names.view.before(topic, leaf))[-1]
         return last.heir_fingerprint if last.heir != name else None
 
-    def _listed(self, name: str, leaf: int, marks: list[_Mark], chains: list[_Mark]) -> str | None:
-        """The identity that had the name as its own at the leaf, or else the first one."""
-        mark = _last_before(marks, leaf)
-        # The step's leaf counts, so that a late one takes no epoch from the first listed owner.
-        if mark is None and chains and (not marks or chains[0].leaf < marks[0].leaf):
+    def _listed(self, name: str, leaf: int, listed: list[_Mark], chains: list[_Mark]) -> str | None:
+        """Return the identity that had the name as its own at the ledger index, or else its first holder."""
+        listing = _last_before(listed, leaf)
+        # The transfer's position in the ledger counts, so that a late transfer takes no epoch from the first listed
+        # owner.
+        if listing is None and chains and (not listed or chains[0].leaf < listed[0].leaf):
             return (_last_before(chains, leaf) or chains[0]).digest
-        return self._identity_at(name, mark or marks[0], marks, chains) if marks else None
+        return self._identity_at(name, listing or listed[0], listed, chains) if listed else None
 
-    def _identity_at(self, name: str, mark: _Mark, marks: list[_Mark], chains: list[_Mark]) -> str:
-        """The identity in a mark's request. A board forgets the requests of former members, so it can be unknown."""
-        if found := self._in_request(name, mark.digest):
-            return found
-        known = {each.digest: self._in_request(name, each.digest) for each in marks}
-        # A quorum counts an owner's transfer only if the last listed request is the giver's or the heir's.
-        for end, giver, heir in sorted(self._owners_steps(name, chains), reverse=True):
-            before = _last_before(marks, self._begin(giver))
-            if before and all(known[each.digest] == heir for each in marks if before.leaf < each.leaf < end):
-                known[before.digest] = known[before.digest] or giver
-        return known[mark.digest]
+    def _identity_at(self, name: str, listing: _Mark, listed: list[_Mark], chains: list[_Mark]) -> str:
+        """Return the identity in a listed request.
+
+        It can be unknown, because the coordinator forgets the requests of former members.
+        """
+        if fingerprint := self._in_request(name, listing.digest):
+            return fingerprint
+        fingerprints = {other.digest: self._in_request(name, other.digest) for other in listed}
+        # A quorum counts an owner's transfer only if the last listed request is the previous owner's or the new
+        # owner's.
+        for end, previous_owner, new_owner in sorted(self._owners_steps(name, chains), reverse=True):
+            before = _last_before(listed, self._begin(previous_owner))
+            if before and all(
+                fingerprints[other.digest] == new_owner for other in listed if before.leaf < other.leaf < end
+            ):
+                fingerprints[before.digest] = fingerprints[before.digest] or previous_owner
+        return fingerprints[listing.digest]
 
     def _in_request(self, name: str, request: str) -> str:
         if self.names.files.request_of(name) == request:
@@ -128,31 +147,35 @@ class NameKeys:
         return self.requests.of(request) if self.requests.is_known(request) else _NO_ONE
 
     def _owners_steps(self, name: str, chains: list[_Mark]) -> set[tuple[int, str, str]]:
-        """The leaf, giver and heir of each decided transfer that an owner with this name has signed."""
-        found = set()
+        """Return the ledger index and both fingerprints of each committed transfer that an owner with this name has
+        signed.
+        """
+        transfers = set()
         for chain in chains:
-            giver = chain.digest
-            for step, mark in steps_from(giver, self.names.view.decided):
+            previous_owner = chain.digest
+            for step, entry in steps_from(previous_owner, self.names.view.decided):
                 if step.owner == name and not step.by_operators:
-                    found.add((mark.index, giver, step.heir_fingerprint))
-                giver = step.heir_fingerprint
-        return found
+                    transfers.add((entry.index, previous_owner, step.heir_fingerprint))
+                previous_owner = step.heir_fingerprint
+        return transfers
 
-    def _begin(self, giver: str) -> int:
-        """The leaf of the transfer that has retired this identity."""
-        signed = self.names.view.entry(transfer_topic(giver))
-        return 0 if signed is None else signed.index
+    def _begin(self, previous_owner: str) -> int:
+        """Return the ledger index of the transfer that has retired this identity."""
+        transfer = self.names.view.entry(transfer_topic(previous_owner))
+        return 0 if transfer is None else transfer.index
 
-    def _is_recovered(self, name: str, made: int, user: str) -> bool:
-        """Whether the operators have transferred the name after this leaf, in a decided chain to ``user``."""
-        chains = (steps_from(each.digest, self.names.view.decided) for each in self._chains(name))
+    def _is_recovered(self, name: str, epoch_index: int, user: str) -> bool:
+        """Return whether the operators have transferred the name after this ledger entry, in a committed chain to
+        ``user``.
+        """
+        chains = (steps_from(chain.digest, self.names.view.decided) for chain in self._chains(name))
         return any(
-            step.by_operators and step.owner == name and mark.index > made
+            step.by_operators and step.owner == name and entry.index > epoch_index
             for steps in chains
             if steps and steps[-1][0].heir_fingerprint == user
-            for step, mark in steps
+            for step, entry in steps
         )
 
 
-def _last_before(marks: list[_Mark], leaf: int) -> _Mark | None:
-    return next((each for each in reversed(marks) if each.leaf < leaf), None)
+def _last_before(entries: list[_Mark], leaf: int) -> _Mark | None:
+    return next((entry for entry in reversed(entries) if entry.leaf < leaf), None)

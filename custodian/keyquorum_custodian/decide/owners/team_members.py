@@ -1,9 +1,13 @@
-"""Decides whether the signer of a notice, an owner or a person in its team, was a member of the cluster then.
+"""Decides whether the signer of a data notice was a member of the cluster when the notice entered the ledger.
+
+The signer is an owner, or a person in an owner's team.
 
 Invariants:
 
-- Anyone's notice can keep an epoch. Only that of a member lets one go, and so leads to a consent to its erasure.
-- The views at the notice's leaf count, not today's. A new or restored custodian reads it much later.
+- Anyone's notice can protect an epoch from erasure. Only a member's notice can give an epoch up, and so lead to a
+  consent to its erasure.
+- The views at the notice's ledger entry apply, not the present ones, because a new or restored custodian reads the
+  notice much later.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ from keyquorum_custodian.decide.views import View
 
 
 class TeamMembers:
-    """``require_signer`` raises an error for a fingerprint that may be revoked."""
+    """Judges past membership. ``require_signer`` raises an error for a fingerprint that may be revoked."""
 
     def __init__(self, control: NameControl, requests: JoinRequests, require_signer: Callable[[str], None]) -> None:
         self._sources = control.sources
@@ -42,7 +46,9 @@ class TeamMembers:
         self._require_signer = require_signer
 
     def was_member(self, person: Delegate, change: OwnerValue, leaf: int, entered_after: int = 0) -> bool:
-        """Whether this person was a member when this change entered the ledger in this leaf. False if not known."""
+        """Return whether this person is known to have been a member when the change entered the ledger at the index
+        ``leaf``.
+        """
         if self.was_revoked(person.identity, leaf, entered_after):
             return False
         requests = self._requests_at(person.name, leaf)
@@ -59,26 +65,34 @@ class TeamMembers:
         return known == person.identity
 
     def was_delegated(self, person: Delegate, change: OwnerValue, leaf: int, entered_after: int) -> bool:
-        """Whether the delegation had not ended at this leaf, which came after the unix time ``entered_after``."""
+        """Return whether the delegation was still valid at this ledger entry, which came after the unix time
+        ``entered_after``.
+        """
 
         def delegation_in(view: View) -> Delegation | None:
             listed = view.entry(delegations_topic(change.owner, change.identity))
-            found = None if listed is None else Delegations.of(listed.content).find(person.name)
-            return None if found is None or view.has(ended(change.identity, found.id)) else found
+            delegation = None if listed is None else Delegations.of(listed.content).find(person.name)
+            return None if delegation is None or view.has(ended(change.identity, delegation.id)) else delegation
 
-        found, *others = self._sources.views_at(leaf).each(delegation_in)
-        # The ledger judges the end by the time in its leaves, which the coordinator chooses.
-        return found is not None and found.not_after > entered_after and all(each == found for each in others)
+        delegation, *others = self._sources.views_at(leaf).each(delegation_in)
+        # The ledger judges expiry by the time in its entries, which the coordinator chooses.
+        return (
+            delegation is not None
+            and delegation.not_after > entered_after
+            and all(other == delegation for other in others)
+        )
 
     def had_left(self, name: str, signer: PublicIdentity, leaf: int, *, is_confirmed: bool) -> bool:
-        """Whether the ledger has listed the signer's name before this leaf, but did not list the signer at it.
+        """Return whether the ledger listed the signer's name before this entry, but did not list the signer at it.
 
-        ``is_confirmed``: this custodian knows the signer as a present or retired holder of the owner's ``name``."""
+        ``is_confirmed`` says whether this custodian knows the signer as a present or retired holder of the owner's
+        ``name``.
+        """
         if self._changes.at(transferred(name).tag, leaf) is None:
             return self._was_removed(name, signer, leaf)
         if is_confirmed:  # the list can still have the retired identity
             return False
-        return any(self._was_removed(each, signer, leaf) for each in self._control.acting_for(name))
+        return any(self._was_removed(acting_name, signer, leaf) for acting_name in self._control.acting_for(name))
 
     def _was_removed(self, name: str, signer: PublicIdentity, leaf: int) -> bool:
         if self._changes.at(first_named(name).tag, leaf) is None:
@@ -87,22 +101,27 @@ class TeamMembers:
         with suppress(KeyquorumError):
             if self._owners.identity(name) == signer and not self._is_unlisted(name, signer, leaf, requests):
                 return False
-        return not all(self._may_be_of(each, name, signer, leaf) for each in requests)
+        return not all(self._may_be_of(request, name, signer, leaf) for request in requests)
 
     def _is_unlisted(self, name: str, known: PublicIdentity, leaf: int, requests: set[str]) -> bool:
-        """Whether this owner's file belongs to a request that not all lists had. These had ``requests`` at the leaf."""
-        if own := self._owners.request_of(name):
-            return bool(requests - {own})
+        """Return whether this owner's file belongs to a request that some list lacked.
+
+        ``requests`` are those that the lists had at the entry.
+        """
+        if request_in_file := self._owners.request_of(name):
+            return bool(requests - {request_in_file})
         entries = self._sources.views().each(
             lambda view: possible_entries(view, name, known.fingerprint, self._requests)
         )
-        return any(requests - {each.request} for each in chain(*entries) if each.leaf < leaf)
+        return any(requests - {holding.request} for holding in chain(*entries) if holding.leaf < leaf)
 
     def _requests_at(self, name: str, leaf: int) -> set[str]:
         views = self._sources.views_at(leaf)
         if not views.newest.has(Topic(MEMBERS)):
             return set()
-        return {_request_in(each, name) for each in views.each(lambda view: view.entry(Topic(MEMBERS))) if each}
+        return {
+            _request_in(members, name) for members in views.each(lambda view: view.entry(Topic(MEMBERS))) if members
+        }
 
     def _may_be_of(self, request: str, name: str, signer: PublicIdentity, leaf: int) -> bool:
         if not request:
@@ -110,39 +129,43 @@ class TeamMembers:
         # The operators could have given the name to someone else.
         if SHA256_HEX.fullmatch(fingerprint := self._requests.of(request)):
             return fingerprint == signer.fingerprint
-        # A board forgets the requests of former members. Then the name must have had no other request.
-        then = self._sources.views_at(leaf).newest
-        return then.value(first_named(name)) == request and not then.has(renamed(name))
+        # The coordinator forgets the requests of former members. Then the name must have had no other request.
+        view_at_entry = self._sources.views_at(leaf).newest
+        return view_at_entry.value(first_named(name)) == request and not view_at_entry.has(renamed(name))
 
     def was_revoked(self, signer: PublicIdentity, leaf: int, entered_after: int, *, if_unknown: bool = True) -> bool:
-        """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
+        """Return whether the signer counts as revoked at this entry.
+
+        The ledger's own rules miss the revocations that an admin has installed, and those from a lost log.
+        """
         try:
             self._require_signer(signer.fingerprint)
         except KeyquorumError as error:
             if error.reason is not Reason.REVOKED and not if_unknown:
                 return False
-            # The coordinator could enter the change just before a list that the admin has installed long ago.
-            # Only a custodian that has never had a current view must judge the past by the order of leaves.
+            # The coordinator could enter the change just before a list that the admin has installed long ago. Only a
+            # custodian that has never had a current view must judge the past by the order of the entries.
             if entered_after:
                 return True
-            mark = revoked(signer.fingerprint)
+            topic = revoked(signer.fingerprint)
             # The coordinator could enter the change just before a lost revocation is repeated.
-            return self._changes.after(mark.tag, leaf) is None or bool(self._sources.views_at(leaf).lost(mark))
+            return self._changes.after(topic.tag, leaf) is None or bool(self._sources.views_at(leaf).lost(topic))
         return False
 
     def _is_own(self, request: str, person: Delegate, change: OwnerValue, leaf: int) -> bool:
-        """Whether the request that had the person's name is the person's."""
+        """Return whether the request that had the person's name is the person's."""
         if not self._may_be_of(request, person.name, person.identity, leaf):
             return False
         if SHA256_HEX.fullmatch(self._requests.of(request)):
             return True
-        # The person could have had the name by hand before, and the coordinator could hide the next holder's request.
+        # The person could have got the name from the admin before, and the coordinator could hide the next holder's
+        # request.
         trusted = self._changes.after(sealer(change.owner, change.identity, person.identity.fingerprint).tag, -1)
         return trusted is not None and self._changes.at(first_named(person.name).tag, trusted.index) is not None
 
 
 def _request_in(members: InForce, name: str) -> str:
-    """The digest of this owner's request in a list of members, or an empty text."""
+    """Return the digest of this owner's request in a list of members, or an empty string."""
     try:
         return dict(listed_owners(peek_bulletin(members.content).body)).get(name, "")
     except MalformedError:

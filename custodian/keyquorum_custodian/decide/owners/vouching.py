@@ -1,10 +1,11 @@
-"""For which transfers this custodian counts the waiting period, and vouches for its end (docs/spec/transfer.md).
+"""Decides for which transfers this custodian measures the waiting period, and declares it over (docs/spec/transfer.md).
 
 Invariants:
 
-- The ledger alone knows no owners. So a transfer takes effect only when a quorum of custodians has vouched for it.
-- A custodian vouches only if it knows both names, the heir has accepted, and no signer is revoked or removed.
-- No third identity loses a name by a transfer that it cannot cancel.
+- The ledger does not know which identity has which name. So a transfer takes effect only when a quorum of custodians
+  has vouched for it.
+- A custodian vouches only if it knows both names, the new owner has accepted, and no signer is revoked or removed.
+- No third identity loses a name through a transfer that it cannot cancel.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from keyquorum_custodian.decide.views import View
 
 
 class TransferVouching:
-    """Its checks raise :class:`RefusedError`. ``revocations`` returns those that count now."""
+    """The checks raise :class:`RefusedError`. ``revocations`` returns the revocations that apply now."""
 
     def __init__(self, control: NameControl, requests: JoinRequests, revocations: Callable[[], Revocations]) -> None:
         self._control = control
@@ -37,30 +38,31 @@ class TransferVouching:
         self._revocations = revocations
 
     def check_begin(self, change: Bulletin) -> None:
-        """The count may begin."""
+        """Check that the waiting period may begin."""
         transfer = self._verified(change)
         self.require_credible(transfer)
         self.require_no_listed_third(transfer)
 
     def check_continue(self, change: Bulletin) -> None:
-        """The count so far is still good."""
+        """Check that the time that has passed so far still counts towards the waiting period."""
         transfer = OwnerTransfer.read(change)
-        # The heir could wait until the name's next owner has left, and get that owner's keys.
+        # The new owner could wait until the name's next owner has left, and get that owner's keys.
         self.require_no_third(transfer)
-        if transfer.heir != transfer.owner:  # otherwise the heir's own request is listed before its keys come
+        if transfer.heir != transfer.owner:  # otherwise the new owner's request is listed before its keys arrive
             self.require_no_listed_third(transfer)
 
     def check_end(self, change: Bulletin) -> None:
-        """This custodian may say that the period is over."""
+        """Check that this custodian may declare that the waiting period is over."""
         transfer = self._verified(change)
         revocations = self._revocations()
         # The coordinator could keep a revocation out of the ledger. This custodian's admin can install it by hand.
         revocations.require_standing("owner", transfer.heir_fingerprint)
         if not transfer.by_operators:
             revocations.require_standing("owner", transfer.identity.fingerprint)
-        # The name can have got an owner since the count began.
+        # The name may have got an owner since the waiting period began.
         self.require_no_third(transfer)
-        # Each content enters only once, so this custodian's word must not come too early and be void.
+        # A document can enter the ledger only once, so this custodian's declaration must not come too early and be
+        # rejected.
         require_accepted(change, self._sources.views().newest.decided)
 
     def words(self, change: Bulletin) -> str:
@@ -78,20 +80,20 @@ class TransferVouching:
         return transfer
 
     def require_credible(self, transfer: OwnerTransfer) -> None:
-        """This custodian knows the names in a transfer as those of its identities."""
+        """Check that the names in a transfer belong to its identities, as far as this custodian knows."""
         name = transfer.owner
-        known = self._files.in_files()
+        identities = self._files.in_files()
         # The coordinator holds the key of the drills' owner.
         if self._files.for_drills(name) or self._files.for_drills(transfer.heir):
             raise RefusedError(Reason.CANARY, "an owner for drills can neither give nor inherit a name")
-        for other, identity in sorted(known.items()):
-            # Under a false name, the real owner would not notice the transfer. An heir would be bound to that name.
+        for other, identity in sorted(identities.items()):
+            # Under a false name, the real owner would not notice the transfer. A new owner would be bound to that name.
             if (named := transfer.names.get(identity.fingerprint, other)) != other:
                 raise RefusedError(Reason.UNKNOWN_OWNER, f"this identity is that of {other}, not of {named}")
         # A quorum has vouched for this step in a lost log. No one controls the name until it is repeated.
         if self._is_repeated(transfer):
             return
-        # The heir could be a key that no one has admitted.
+        # The new owner could be a key that no one has admitted.
         if transfer.heir != name and self._control.identity(transfer.heir).fingerprint != transfer.heir_fingerprint:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.heir} has another identity")
         if transfer.by_operators:
@@ -102,29 +104,35 @@ class TransferVouching:
 
     def _is_repeated(self, transfer: OwnerTransfer) -> bool:
         topic = retired(transfer.identity.fingerprint)
-        marks = self._sources.views().latest.each(lambda view: view.entry(topic))
-        return any(mark and topic.read(mark) == transfer.step and self._has_present_quorum(mark) for mark in marks)
+        entries = self._sources.views().latest.each(lambda view: view.entry(topic))
+        return any(
+            entry and topic.read(entry) == transfer.step and self._has_present_quorum(entry) for entry in entries
+        )
 
     def _has_present_quorum(self, step: InForce) -> bool:
-        """Whether a quorum of the present keys has ended the waiting period of this step."""
+        """Return whether a quorum of the present keys has ended the waiting period of this step."""
         roster = self._sources.log.roster
         if roster is None:
             return False
         views = self._sources.views()
         transfer = Waited.read(peek_bulletin(step.content)).change
         # In a fork, replaced keys and corrupt custodians can end a transfer for which no honest one has vouched.
-        words = {each.id: Waited(transfer, each.identity.fingerprint).topic for each in roster.custodians}
-        # A later fork could add the word of a key whose replacement this custodian has missed.
-        said = {name for name, word in words.items() if views.newest.decided(word) or views.lost(word)}
-        return roster.quorum_of().is_qualified(said)
+        declarations = {
+            custodian.id: Waited(transfer, custodian.identity.fingerprint).topic for custodian in roster.custodians
+        }
+        # A later fork could add the declaration of a key whose replacement this custodian has missed.
+        declared_by = {name for name, topic in declarations.items() if views.newest.decided(topic) or views.lost(topic)}
+        return roster.quorum_of().is_qualified(declared_by)
 
     def require_no_third(self, transfer: OwnerTransfer) -> None:
-        """No one but the two identities in a transfer controls its name."""
+        """Check that no identity other than the two in the transfer controls its name."""
         self._sources.views().latest.require(lambda view: _require_no_third(Names(view, self._files), transfer))
 
     def require_no_listed_third(self, transfer: OwnerTransfer) -> None:
-        """Each listed request with the name of an owner's own transfer is known as the giver's or the heir's. The
-        operators' transfer gives only recoverable keys."""
+        """If the owner has signed the transfer, check that each listed request for its name is known to belong to the
+        previous or the new owner. The operators' transfer needs no such check, because it passes on only recoverable
+        keys.
+        """
         if not transfer.by_operators:
             self._sources.views(ADMITTED).latest.require(lambda view: self._require_no_listed_third(view, transfer))
 
@@ -132,7 +140,8 @@ class TransferVouching:
         name = transfer.owner
         members = view.last(ADMITTED)
         requests = {request for listed, request in (members.value if members else ()) if listed == name}
-        # The name's last request can be listed again without a new mark, so its return would not cancel the transfer.
+        # The name's last request can be listed again without a new derived entry, so its return would not cancel the
+        # transfer.
         if last := view.value(renamed(name)) or view.value(first_named(name)):
             requests.add(last)
         for request in requests:
@@ -153,23 +162,25 @@ def _require_no_third(names: Names, transfer: OwnerTransfer) -> None:
     try:
         present = names.identity(transfer.owner)
     except KeyquorumError:
-        # The list that has ended the admin's file may have meant someone else, whose request was withheld.
-        # A file from the board stays until its removal is accepted, so an undecided one frees no name.
+        # The list that has invalidated the admin's file may have meant someone else, whose request was withheld. A file
+        # from a join request stays until its removal is accepted, so a pending removal frees no name.
         present = _last_in_file(names, transfer.owner)
     if present is not None and present != transfer.identity and present.fingerprint != transfer.heir_fingerprint:
         raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.owner} has another identity")
 
 
 def _last_in_file(names: Names, name: str) -> PublicIdentity | None:
-    """The identity that would control this name if every file counted, and every step in the log were decided."""
+    """Return the identity that would control this name if every file were valid, and every step in the log were
+    committed.
+    """
     steps = names.steps_of(name)
-    heir = names.acting_for(name)
-    found = names.files.in_file(heir)
-    if found is None or names.is_retired(found):
+    acting_name = names.acting_for(name)
+    identity = names.files.in_file(acting_name)
+    if identity is None or names.is_retired(identity):
         return None
-    if heir == name:
-        return found
-    # Steps without a leaf are repeated one by one, so their last heir is no third identity.
-    # A later owner can get the heir's name.
-    is_heir = all(mark.index for _, mark in steps) and found.fingerprint == steps[-1][0].heir_fingerprint
-    return found if is_heir else None
+    if acting_name == name:
+        return identity
+    # Steps from a lost log are repeated one by one, so their last new owner is not a third identity. A later owner can
+    # get the new owner's name.
+    is_new_owner = all(entry.index for _, entry in steps) and identity.fingerprint == steps[-1][0].heir_fingerprint
+    return identity if is_new_owner else None

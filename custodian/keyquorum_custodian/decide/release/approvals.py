@@ -2,8 +2,8 @@
 
 Invariants:
 
-- Only a person's last approval of a scope counts, once it is decided, and until it ends or is taken back.
-- Each identity counts once. The asker and the owner never count, under any name.
+- Only a person's last approval of a scope counts, once it is committed, and until it expires or is withdrawn.
+- Each identity counts once. The requester and the owner never count, under any name.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Approvers:
     now: int
 
     def among(self, view: View, job: JobFacts, people: Collection[str]) -> tuple[frozenset[str], list[ApprovalFacts]]:
-        """Those of these people whom a refusal may tell the caller to ask, and the approvals so far."""
+        """Return the people whom a refusal may suggest as approvers, and the approvals so far."""
         return frozenset(name for name in people if not self._is_asking(name)), self.find(view, job, people)
 
     def _is_asking(self, name: str) -> bool:
@@ -42,7 +42,7 @@ class Approvers:
             return False
 
     def find(self, view: View, job: JobFacts, people: Collection[str]) -> list[ApprovalFacts]:
-        """The approvals of these people, in one group for each reason."""
+        """Return the approvals of these people, in one group for each reason."""
         scopes = self.asker.for_document(self.payload_sha256), self.asker.for_period(job.key, job.classification)
         by_reason: dict[str, dict[str, str]] = defaultdict(dict)
         for name in sorted(people):
@@ -61,26 +61,26 @@ class Approvers:
             self.revocations.require_standing("owner", identity.fingerprint)  # check
         except KeyquorumError:
             return None
-        # The asker could approve its own request under a second name.
+        # The requester could approve its own request under a second name.
         if identity in (self.asker.identity, self.owner_identity):  # check
             return None
         return identity
 
     def _in_force(self, view: View, name: str, identity: PublicIdentity, scope: str) -> Approval | None:
-        mark = view.entry(approved(identity, scope))
-        if mark is None:
+        entry = view.entry(approved(identity, scope))
+        if entry is None:
             return None
-        # An approval in a fork could open a key, and then vanish from the ledger.
-        if not view.is_committed(mark):  # check
+        # An approval in a fork could release a key, and then vanish from the ledger.
+        if not view.is_committed(entry):  # check
             return None
-        approval = Approval.of(mark.content)
+        approval = Approval.of(entry.content)
         # An approval under one name must not count for another name with the same keys.
         if approval.owner != name:  # check
             return None
-        # The coordinator could keep using an approval whose period has ended.
+        # The coordinator could keep using an approval that has expired.
         if self.now >= approval.not_after:  # check
             return None
-        # The approver may have taken it back.
+        # The approver may have withdrawn it.
         if not view.value(approval.topic).is_approved:  # check
             return None
         return approval

@@ -2,13 +2,13 @@
 
 Invariants:
 
-- :data:`CHECKS` has every check, in the order of docs/spec/release.md. None can be skipped. The first error ends the
-  request. Only a request that has passed them all gets a permit.
-- A release has a leaf in the ledger, and this custodian has read every leaf before it. So a revocation takes effect
-  for every release whose leaf comes after its own. It need not be decided or reviewed first.
-- A late custodian, which has unread leaves, releases nothing. One from which new leaves are hidden serves its older
-  views for at most ``max_decision_age``. One whose admin is late serves what both its own documents and the ledger's
-  permit.
+- :data:`CHECKS` lists every check, in the order of docs/spec/release.md. None can be skipped, and the first error stops
+  the request. Only a request that has passed them all gets a permit.
+- Every release has an entry in the ledger, and this custodian has read all entries before it. So a revocation applies
+  to every release that follows it in the ledger. It need not be committed or reviewed first.
+- A custodian that has unread entries releases nothing. If new entries are hidden from it, it serves its older views for
+  at most ``max_decision_age``. If its admin has not reviewed a document yet, it releases only what both its own version
+  and the ledger's version permit.
 - A result is cached only under a key that covers all its inputs. Time, revocations, quarantine, the ledger, the state
   of epochs and grants, and the quota are checked for every request.
 """
@@ -100,9 +100,10 @@ class Checks:
     _manifests: Cache[bytes, VerifiedRequest] = field(default_factory=lambda: Cache(_KEPT_MANIFESTS))
 
     def permit(self, request: ShareRequest, now: int, ledger_error: KeyquorumError | None) -> ReleasePermit:
-        """Raises the error of the first failed check, with ``check`` in its details.
+        """Run all checks, and issue the permit. Raises the error of the first failed check, with ``check`` in its
+        details.
 
-        ``ledger_error`` says why this custodian has refused the request's checkpoint, or has not read all its leaves.
+        ``ledger_error`` says why this custodian has refused the request's checkpoint, or has not read all its entries.
         """
         case = _Case(request, now, ledger_error)
         for name, check in CHECKS:
@@ -139,7 +140,7 @@ class Checks:
             self.own.withdrawn.require_unlisted("policy", engine.bundle_digest)
 
     def served(self, owner: str, key_id: str, number: int) -> EpochWithSeeds:
-        """The epoch, if this custodian serves it to this owner."""
+        """Return the epoch, or raise an error unless this custodian serves it to this owner."""
         # A restored custodian could serve an epoch that the others have destroyed.
         self.own.restored.require_served(key_id, number)
         epoch = self.own.epochs.active(key_id, number)
@@ -151,11 +152,11 @@ class Checks:
         require_kind_of_key(self.control, owner, epoch)
 
     def require_holder(self, owner: str, epoch: EpochWithSeeds) -> None:
-        """This owner may get the keys that depend on its name alone."""
-        own = self.own
-        was_absent = own.id in epoch.absent
+        """Check that this owner may get the keys that are derived from its name alone."""
+        state = self.own
+        was_absent = state.id in epoch.absent
         self.control.require(
-            lambda names: NameKeys(names, own.requests, own.added).require(owner, epoch, was_absent=was_absent)
+            lambda names: NameKeys(names, state.requests, state.added).require(owner, epoch, was_absent=was_absent)
         )
 
     # -- the checks, in order --------------------------------------------------------------------------------------
@@ -166,7 +167,7 @@ class Checks:
         self.own.restored.require_proved()
 
     def _check_roster(self, case: _Case) -> None:
-        """This custodian's roster has not expired since the start."""
+        """This custodian's roster has not expired since the custodian started."""
         self.control.sources.roster_views().require(lambda view: rosters.require_in_date(view, case.now))
 
     def _check_manifest(self, case: _Case) -> None:
@@ -179,19 +180,24 @@ class Checks:
         if verified is not None and self._owner_of(verified.manifest) != verified.owner:  # check
             verified = None
         if verified is None:
-            claimed = peek_request(case.request.manifest).document
-            verified = VerifiedRequest.open(case.request.manifest, self._owner_of(claimed))
+            unverified = peek_request(case.request.manifest).document
+            verified = VerifiedRequest.open(case.request.manifest, self._owner_of(unverified))
             self._manifests[digest] = verified
         case.verified = verified
 
-    def _owner_of(self, claimed: Manifest | KeyRequest) -> PublicIdentity:
-        """The identity that controls the owner's name. Only a service outlasts the identity that has signed it."""
-        if is_service(claimed) and self.control.has_held(claimed.owner, claimed.owner_identity):
-            return claimed.owner_identity
-        return self.control.identity(claimed.owner)
+    def _owner_of(self, unverified: Manifest | KeyRequest) -> PublicIdentity:
+        """Return the identity that controls the owner's name.
+
+        Only a service outlasts the identity that has signed it.
+        """
+        if is_service(unverified) and self.control.has_held(unverified.owner, unverified.owner_identity):
+            return unverified.owner_identity
+        return self.control.identity(unverified.owner)
 
     def _check_ledger_entry(self, case: _Case) -> None:
-        """The leaf names the job, manifest, evidence, key and epoch of this request, and its time is the present."""
+        """The ledger entry names the job, manifest, evidence, key and epoch of this request, and its time is the
+        present.
+        """
         case.leaf = leaf = ReleaseEntry.parse(case.request.leaf)
         case.leaf_hash = merkle.leaf_hash(case.request.leaf)
         verified = case.verified
@@ -202,7 +208,7 @@ class Checks:
             job_id=verified.job_id,
             manifest_sha256=verified.subject.hex(),
             egress=verified.facts.egress,
-            granted=any(each.grant for each in case.request.data),
+            granted=any(data_input.grant for data_input in case.request.data),
             now=case.now,
         )
 
@@ -213,7 +219,7 @@ class Checks:
         signed = case.verified.manifest
         owner = case.verified.owner
         if is_service(signed):
-            # A service of a retired identity needs an heir that answers for it.
+            # A service of a retired identity needs a new owner that is responsible for it.
             self.control.require(lambda names: names.require_signature(signed.owner, owner, case.revocations))
             owner = self.control.identity(signed.owner)
         asker = {"job_id": case.verified.job_id, "owner": owner.fingerprint}
@@ -233,8 +239,11 @@ class Checks:
         case.epoch = self.served(signed.owner, signed.key_id, signed.epoch)
 
     def _check_ledger(self, case: _Case) -> None:
-        """The ledger contains exactly this leaf. Its tree extends every tree that this custodian has accepted, and a
-        quorum of custodians cosigned it recently. This custodian has read every change in it."""
+        """The ledger contains exactly this entry.
+
+        Its tree extends every tree that this custodian has accepted, and a quorum of custodians cosigned it recently.
+        This custodian has read every change in it.
+        """
         # A coordinator must not get an answer while it shows a checkpoint that this custodian refuses.
         if case.ledger_error is not None:
             raise case.ledger_error
@@ -255,15 +264,17 @@ class Checks:
         if not case.request.evidence:
             return
         signed = case.verified.manifest
-        topics = [cancelled_job(each, case.verified.job_id) for each in {signed.owner_identity, signed.signer}]
+        topics = [cancelled_job(identity, case.verified.job_id) for identity in {signed.owner_identity, signed.signer}]
         # The coordinator could report a job as cancelled, and still run it.
         if any(self.control.sources.views().each(lambda view: any(map(view.has, topics)))):
             raise RefusedError(Reason.REVOKED, "this job was cancelled", next_step="Submit a new job.")
 
     def _check_start(self, case: _Case) -> None:
-        """The epoch is active, or the job began before the epoch was retired. This does not apply to an owner's own
-        data: the owner must read the data to encrypt it under the next epoch, so the old epoch serves it until it is
-        destroyed. But it takes no new data."""
+        """The epoch is active, or the job began before the epoch was retired.
+
+        This does not apply to an owner's own data: the owner must read the data to encrypt it under the next epoch, so
+        the old epoch serves it until it is destroyed. But a retired epoch accepts no new data.
+        """
         verified = case.verified
         if not isinstance(verified.manifest, KeyRequest):
             # A new job could choose a retired epoch whose seeds were stolen.
@@ -271,7 +282,7 @@ class Checks:
                 case.epoch, verified.job_id, verified.manifest, verified.subject, case.request.first, case.now
             )
         elif verified.manifest.new_data:
-            # The coordinator could call an epoch the newest whose seeds were stolen.
+            # The coordinator could present an epoch whose seeds were stolen as the newest one.
             case.epoch.require_active()
 
     def _check_slots(self, case: _Case) -> None:
@@ -349,9 +360,9 @@ class Checks:
             raise RefusedError(
                 Reason.RECIPIENT, f"service {signed.service.name} is decrypted only for an attested agent"
             )
-        # A coordinator could keep a service running after its owner has ended it.
+        # A coordinator could keep a service running after its owner has revoked it.
         self.rights.require_service(signed, case.verified.subject)
-        # It could give the service to an agent on a machine that the owner did not name.
+        # The coordinator could give the service to an agent on a machine that the owner did not name.
         signed.service.require_machine(registers_of(case.request.evidence, case.appraisal))
 
     def _check_policy(self, case: _Case) -> None:
@@ -364,7 +375,7 @@ class Checks:
 
     def _approvers(self, case: _Case) -> Approvers:
         signed = case.verified.manifest
-        # An inherited service names the retired identity. Its heir could approve it as a second person.
+        # An inherited service names the retired identity. Its new owner could approve it as a second person.
         owner = self.control.identity(signed.owner) if is_service(signed) else signed.owner_identity
         return Approvers(
             identity_of=self.control.person,
@@ -376,14 +387,15 @@ class Checks:
         )
 
     def _check_data(self, case: _Case) -> None:
-        """The recipient may open each data set: it is the data's owner, or a worker that header, grant and this
-        custodian's policies allow."""
+        """The recipient may decrypt each data set: it is the data's owner, or a worker that the header, the grant and
+        this custodian's policies allow.
+        """
         verified = case.verified
         worker = case.appraisal
         case.data = self.data_sets.read(
             verified.manifest, verified.subject, case.request.data, to_worker=worker is not None
         )
-        # A coordinator could send one request and its leaf again, each time with the header of another job.
+        # A coordinator could send one request and its ledger entry again, each time with the header of another job.
         self.opened_keys.require_same(case.leaf_hash, case.data)
         if isinstance(verified.manifest, KeyRequest) and not case.data.sets:
             # Such a key depends on the owner's name alone, and a later identity can have the same name.
@@ -391,11 +403,11 @@ class Checks:
         elif isinstance(verified.manifest, KeyRequest):
             # The request's context is also that of the owner's data key whose name is the data set's digest.
             case.gives_contributions = self._may_have_named_keys(verified.manifest, case.epoch)
-        # What follows from signed bytes is cached. Owners, epochs and grants can end at any time.
+        # What follows from signed bytes is cached. Owners, epochs and grants can be revoked at any time.
         self.data_sets.check(case.data, case.revocations, case.now)
         for header, _ in case.data.sets:
             if worker is not None and header.description.layout != "job":
-                # A job could call itself public, and open data that has stricter rules.
+                # A job could call itself public, and decrypt data that has stricter rules.
                 facts = DataFacts.of(header.description)
                 self.policy.check_data(facts, verified.facts, worker, self._approvers(case), case.revocations)
 
@@ -409,7 +421,7 @@ class Checks:
     def _check_delegation(self, case: _Case) -> None:
         """A delegate stays within the actions, keys, classifications and names that it was given."""
         if case.delegation is not None:
-            # A workload that may submit jobs could open its team's stored data.
+            # A workload that may submit jobs could decrypt its team's stored data.
             require_allowed(case.delegation, case.verified.manifest, [header for header, _ in case.data.sets])
 
     def _check_image(self, case: _Case) -> None:
@@ -426,8 +438,12 @@ class Checks:
                 worker.require_image(grant.images, f"grant {grant.id}")
 
     def _check_quota(self, case: _Case) -> None:
-        """The owner has not reached the hourly limit, and the signer leaves its team's other members their reserves.
-        A leaf that was already answered is not counted again. Nor is a renewal that is due: its worker has the key."""
+        """The owner has not reached the hourly limit, and the signer does not use up the reserves of its team's other
+        members.
+
+        A ledger entry that was already answered is not counted again. Nor is a renewal that is due, because its worker
+        has the key.
+        """
         if case.appraisal is not None:
             lease = case.verified.job_id, case.leaf.recipient_sha256
             case.is_counted = not self.leases.is_due(*lease, case.appraisal, case.epoch.policy, case.now)
@@ -443,9 +459,11 @@ class Checks:
                 raise
 
     def _check_runs(self, case: _Case) -> None:
-        """Each grant that limits its runs has one left for this job and worker key, and the ledger has decided so.
+        """Each grant that limits its runs has one left for this job and worker key, and the run's ledger entry is
+        committed.
 
-        This check is last, because the coordinator enters a run only for a request that has passed all others."""
+        This check is last, because the coordinator enters a run only for a request that has passed all others.
+        """
         run = case.verified.job_id, case.leaf.run
         limited = [grant for _, grant in case.data.sets if grant is not None and grant.runs]
         for grant in limited:

@@ -1,4 +1,4 @@
-"""What the checks of a release know of this custodian itself, beside the views.
+"""What the checks of a release know of this custodian itself, apart from the views.
 
 Invariant: the coordinator cannot write these records. They hold what this custodian has seen, counted and answered.
 """
@@ -24,25 +24,30 @@ class AcceptedCheckpoints(Protocol):
     def log(self) -> str: ...
 
     def require_included(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
-        """An accepted tree has this leaf."""
+        """Check that an accepted Merkle tree contains this entry."""
 
     def require_shown(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
-        """As :meth:`require_included`. This custodian has also read every leaf, a quorum has cosigned the log within
-        ``max_cosignature_age``, and a deciding set within ``max_decision_age``."""
+        """Like :meth:`require_included`, but also check that this custodian has read every entry, that a quorum has
+        cosigned the log within ``max_cosignature_age``, and that a commit quorum has done so within
+        ``max_decision_age``.
+        """
 
 
 class OldRevocations(Protocol):
-    """The grants and services that owners have revoked here in the way of release 0.2."""
+    """The grants and services that owners have revoked at this custodian, outside the ledger, as release 0.2 did."""
 
     def has(self, owner: str, grant_id: str) -> bool: ...
 
     def require_covered(self, owner: str, what: str, issued_at: int) -> None:
-        """The list began before this time."""
+        """Check that this custodian's list of revocations began before this time."""
 
 
 class DataEpochs(Protocol):
     def in_use(self, header: DataSetHeader) -> Epoch:
-        """The epoch of a header, also one from before this custodian joined. Raises an error if it has ended."""
+        """Return the epoch of a header, even one from before this custodian joined.
+
+        Raises an error if it is no longer in use.
+        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +61,10 @@ class CustodianState:
     added: AddedByAdmin
     quota: Quota
     has_answered: Callable[[bytes], bool]
-    """Whether a release with this leaf hash is recorded."""
+    """Says whether a release with this leaf hash is recorded."""
     require_current: Callable[[int], None]
-    """At this time, this custodian has read the whole ledger, and a deciding set has cosigned it recently."""
+    """Raises an error unless this custodian has read the whole ledger, and a commit quorum has cosigned it recently."""
     require_confirmed: Callable[[EpochWithSeeds], None]
-    """The ledger has this epoch's certificate, or has imported it as its key's newest one."""
+    """Raises an error unless the ledger contains this epoch's certificate, or has imported it as its key's newest
+    epoch.
+    """

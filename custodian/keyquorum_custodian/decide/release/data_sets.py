@@ -2,10 +2,11 @@
 
 Invariants:
 
-- Without a grant, a data set opens only for the identity that has sealed it, or for that identity's heir.
-- With a grant, it opens only for the grantee's jobs that fit the grant, unless the grant allows decryption. The grant's
-  signer could open the data itself.
-- The owner of a job knows the job's key, so only the job's worker gets parts of the job's data.
+- Without a grant, a data set is decrypted only for the identity that has sealed it, or for the new owner after a
+  transfer.
+- With a grant, it is decrypted only for those of the grantee's jobs that match the grant, unless the grant allows the
+  grantee itself to decrypt. The grant's signer must be allowed to decrypt the data.
+- The owner of a job knows the job's key, so only the job's worker gets the shares for the job's data.
 - :func:`read_data` checks only what follows from signed bytes, so its result can be cached.
 """
 
@@ -50,54 +51,56 @@ def read_data(
     sets: list[tuple[DataSetHeader, Grant | None]] = []
     if signed.options.sealed_key:
         sets.append((_read_packed_key(signed, inputs[0]), None))
-    for digest, each in zip(signed.options.data_sets, inputs[len(sets) :], strict=True):
-        sets.append(_read_for_job(signed, digest, each))
+    for digest, data_input in zip(signed.options.data_sets, inputs[len(sets) :], strict=True):
+        sets.append(_read_for_job(signed, digest, data_input))
     return tuple(sets)
 
 
 def _read_for_owner(signed: KeyRequest, inputs: Sequence[DataInput]) -> tuple[DataSetHeader, Grant | None]:
-    header, grant = DataSetHeader.open(inputs[0].header), None
+    header = DataSetHeader.open(inputs[0].header)
+    grant = None
     if inputs[0].grant:
         grant = Grant.open(inputs[0].grant, header)
-        # A grantee could take data home that it may use only in jobs.
+        # A grantee could decrypt, on its own machine, data that it may use only in jobs.
         grant.require_decrypting(signed.owner, signed.owner_identity.fingerprint)
     else:
         # Anyone could ask for another owner's data under its own name.
         _require_own_name(signed, header)
-    # The request and its leaf name one data set. A coordinator could add others, or exchange it.
+    # The request and its ledger entry name one data set. A coordinator could add others, or exchange it.
     _require(Reason.DIGEST, "number of data sets", expected=1, actual=len(inputs))
     _require(Reason.DIGEST, "purpose", expected=signed.purpose, actual=DATA_PURPOSE)
     _require(Reason.DIGEST, "data", expected=signed.name, actual=header.digest)
-    # Policies and auditors would see another key or epoch than the one whose seeds open the data.
+    # Policies and auditors would see another key or epoch than the one whose seeds decrypt the data.
     _require(Reason.EPOCH, "key", expected=signed.key_id, actual=header.key_id)
     _require(Reason.EPOCH, "epoch", expected=signed.epoch, actual=header.epoch)
     _require_labels(signed, header)
     return header, grant
 
 
-def _read_packed_key(signed: Manifest, given: DataInput) -> DataSetHeader:
-    """The header with the sealed key of a packed job."""
-    header = DataSetHeader.open(given.header)
-    # No policy is asked about a packed job's key. A data set in its place would be opened without one.
+def _read_packed_key(signed: Manifest, data_input: DataInput) -> DataSetHeader:
+    """Return the header with the sealed key of a packed job."""
+    header = DataSetHeader.open(data_input.header)
+    # No policy is asked about a packed job's key. A data set in its place would be decrypted without one.
     _require(Reason.DIGEST, "kind of data", expected="job", actual=header.description.layout)
     require_usable(header, signed)
-    # Anyone could copy this header from another owner's job, and have it opened for its own program.
+    # Anyone could copy this header from another owner's job, and have it decrypted for its own program.
     header.description.require_owner(signed.owner_identity)
     if signed.delegate is not None:
         _require_own_name(signed, header)
-        # A delegate could do the same with a colleague's job. The parts open only under their own description.
+        # A delegate could do the same with a colleague's job. The parts decrypt only under their own description.
         _require(Reason.DELEGATION, "signer", expected=signed.signer.fingerprint, actual=header.description.name)
     _require_labels(signed, header)
-    # Policies and auditors would see another epoch than the one whose seeds open the key.
+    # Policies and auditors would see another epoch than the one whose seeds decrypt the key.
     _require(Reason.EPOCH, "epoch", expected=signed.epoch, actual=header.epoch)
     if header.description.body_sha256 != _ANY_JOB:
-        # A thief of the signer's key could copy the header of a revoked job. The leaf would name only the new job.
+        # A thief of the signer's key could copy the header of a revoked job. The ledger entry would name only the new
+        # job.
         _require(Reason.WRONG_JOB, "job", expected=sealed_for(signed), actual=header.description.body_sha256)
     return header
 
 
-def _read_for_job(signed: Manifest, digest: str, given: DataInput) -> tuple[DataSetHeader, Grant | None]:
-    header = DataSetHeader.open(given.header)
+def _read_for_job(signed: Manifest, digest: str, data_input: DataInput) -> tuple[DataSetHeader, Grant | None]:
+    header = DataSetHeader.open(data_input.header)
     # No policy is asked about a packed job's key, so it must not pass as a data set.
     if header.description.layout == "job":
         raise RefusedError(Reason.DIGEST, "the key of a packed job is not a data set", actual=header.digest)
@@ -105,9 +108,9 @@ def _read_for_job(signed: Manifest, digest: str, given: DataInput) -> tuple[Data
     _require(Reason.DIGEST, "data", expected=digest, actual=header.digest)
     # The job could take the data to a region, or to hardware, that the data's owner has excluded.
     require_usable(header, signed)
-    if not given.grant and not needs_grant(header, signed.owner, signed.owner_identity, signed.delegate):
+    if not data_input.grant and not needs_grant(header, signed.owner, signed.owner_identity, signed.delegate):
         return header, None
-    grant = Grant.open(given.grant, header)
+    grant = Grant.open(data_input.grant, header)
     # Anyone could use a grant that is for another owner or another program.
     grant.require_job(signed)
     return header, grant
@@ -115,17 +118,20 @@ def _read_for_job(signed: Manifest, digest: str, given: DataInput) -> tuple[Data
 
 def _require_own_name(signed: Manifest | KeyRequest, header: DataSetHeader) -> None:
     if needs_grant(header, signed.owner, signed.owner_identity, signed.delegate):
-        about = header.description
-        about.require_owner(signed.owner_identity)
-        message = f"a delegate of {signed.owner} needs a grant for data of {about.owner}"
-        raise RefusedError(Reason.DELEGATION, message, expected=signed.owner, actual=about.owner)
+        description = header.description
+        description.require_owner(signed.owner_identity)
+        message = f"a delegate of {signed.owner} needs a grant for data of {description.owner}"
+        raise RefusedError(Reason.DELEGATION, message, expected=signed.owner, actual=description.owner)
 
 
 def _require_labels(signed: Manifest | KeyRequest, header: DataSetHeader) -> None:
-    """Policies decide by the request's labels. With lower ones than the data has, it would pass easier rules."""
-    about = header.description
-    _require(Reason.POLICY, "classification", expected=signed.classification, actual=about.classification)
-    _require(Reason.POLICY, "export control", expected=signed.export_control, actual=about.export_control)
+    """Policies decide by the request's labels.
+
+    With lower labels than the data has, a request would pass more lenient rules.
+    """
+    description = header.description
+    _require(Reason.POLICY, "classification", expected=signed.classification, actual=description.classification)
+    _require(Reason.POLICY, "export control", expected=signed.export_control, actual=description.export_control)
 
 
 def _require(reason: Reason, what: str, *, expected: object, actual: object) -> None:
@@ -135,14 +141,14 @@ def _require(reason: Reason, what: str, *, expected: object, actual: object) -> 
 
 
 def require_authentic(names: Names, header: DataSetHeader, revocations: Revocations) -> None:
-    """The header names an owner who is not revoked, and its signer was allowed to seal data for that owner.
+    """Check that the header names an owner who is not revoked, and its signer was allowed to seal data for that owner.
 
     A release and a recovery from a backup both apply this rule.
     """
-    about = header.description
+    description = header.description
     # Anyone can make a header with its own keys and a known owner's name.
-    names.require_owner(about.owner, about.owner_identity, revocations)
-    if about.layout != "job" and not names.may_seal(about.owner, about.owner_identity, header.signer):
+    names.require_owner(description.owner, description.owner_identity, revocations)
+    if description.layout != "job" and not names.may_seal(description.owner, description.owner_identity, header.signer):
         # Anyone can sign a header in a team's name, and so give its members false data.
         require_sealer(names.view, header)
 
@@ -159,9 +165,9 @@ class DataSets:
     def read(
         self, signed: Manifest | KeyRequest, subject: bytes, inputs: Sequence[DataInput], *, to_worker: bool
     ) -> Data:
-        """:func:`read_data`, cached. ``subject`` is the digest of ``signed``."""
+        """Return the cached result of :func:`read_data`. ``subject`` is the digest of ``signed``."""
         if isinstance(signed, Manifest):
-            # A grantee could ask as the job's owner, and read the data at home.
+            # A grantee could ask as the job's owner, and read the data on its own machine.
             if inputs and not to_worker:
                 raise RefusedError(
                     Reason.RECIPIENT, "the data sets of a job are decrypted only for its attested worker"
@@ -178,59 +184,64 @@ class DataSets:
         return data
 
     def require_user(self, user: PublicIdentity, data: Data) -> None:
-        """This identity has sealed or inherited each data set that comes without a grant. No grant names it if it is
-        retired."""
+        """Check that this identity has sealed or inherited each data set that comes without a grant, and that no grant
+        relies on it if it is retired.
+        """
         for header, grant in data.sets:
             if grant is None and header.description.owner_identity != user:
                 transfer = f"the transfer of {header.description.owner}"
                 # A later owner can get the same name.
                 self._control.require(partial(self._require_inherited, header=header, user=user), right=transfer)
-            # A service outlasts its signer. It would pass the data to an heir that the data's owner has not chosen.
+            # A service outlasts its signer. It would pass the data to a new owner that the data's owner has not chosen.
             if grant is not None and grant.to_identity and self._control.is_retired(user):
                 message = f"grant {grant.id} is for an earlier identity of {grant.to}"
                 step = f"Ask {header.description.owner} for a new grant. Then run `keyquorum service update DIR`."
                 raise RefusedError(Reason.GRANT, message, next_step=step)
 
     def check(self, data: Data, revocations: Revocations, now: int) -> None:
-        """Each data set is from a known owner who is not revoked, its epoch is in use, and its grant is in force."""
+        """Check that each data set is from a known owner who is not revoked, its epoch is in use, and its grant is in
+        force.
+        """
         for header, grant in data.sets:
             self._control.require(partial(self._check_owner, header=header, grant=grant, revocations=revocations))
             if grant is not None:
-                # A grantee could go on using a grant that has ended.
+                # A grantee could go on using a grant that has expired or was revoked.
                 self._rights.require_grant(header, grant, now)
 
     def _check_owner(self, names: Names, header: DataSetHeader, grant: Grant | None, revocations: Revocations) -> None:
-        about = header.description
+        description = header.description
         require_authentic(names, header, revocations)
-        # The data's epoch can differ from the job's. It must not be opened while it is being destroyed.
+        # The data's epoch can differ from the job's. It must not be decrypted while it is being destroyed.
         self.epochs.in_use(header)  # check
         if grant is None:
             return
-        signer = grant.signer or about.owner_identity
-        # Anyone can sign a grant in its own name, and an heir could grant what it may not open.
+        signer = grant.signer or description.owner_identity
+        # Anyone can sign a grant in its own name, and a new owner could grant what it may not decrypt.
         self._require_inherited(names, header, signer)
         # A thief of the data owner's key could write grants.
-        names.require_signature(about.owner, signer, revocations)
+        names.require_signature(description.owner, signer, revocations)
         # The results would be encrypted to someone who has left.
         if grant.review_outputs and names.is_retired(signer):
             message = f"grant {grant.id} has the results reviewed by an identity that is retired"
-            raise RefusedError(Reason.GRANT, message, next_step=f"Ask {about.owner} to create it again.")
+            raise RefusedError(Reason.GRANT, message, next_step=f"Ask {description.owner} to create it again.")
 
     def _require_inherited(self, names: Names, header: DataSetHeader, user: PublicIdentity) -> None:
-        about = header.description
-        names.require_inherited(about.owner, about.owner_identity, user, self.epochs.in_use(header))
+        description = header.description
+        names.require_inherited(description.owner, description.owner_identity, user, self.epochs.in_use(header))
 
 
 class OpenedKeys:
-    """The header that each leaf has opened for an owner, while the gate still accepts that leaf's time.
+    """Remembers which header each ledger entry has decrypted for an owner, for as long as that entry's time is
+    accepted.
 
-    A key request names only a digest, and release 0.2 gave the sealed keys of many jobs the same one."""
+    A key request names only a digest, and release 0.2 gave the same digest to the sealed keys of many jobs.
+    """
 
     def __init__(self) -> None:
         self._opened: OrderedDict[bytes, tuple[bytes, int]] = OrderedDict()
 
     def require_same(self, leaf_hash: bytes, data: Data) -> None:
-        """Raises ``LEAF`` if this leaf has opened another header."""
+        """Raises ``LEAF`` if this ledger entry has already decrypted another header."""
         if leaf_hash in self._opened and self._opened[leaf_hash][0] != data.digest:
             raise RefusedError(Reason.LEAF, "this ledger entry has already opened the key of another job")
 

@@ -1,10 +1,11 @@
-"""The checks of a request that a delegate has signed in its owner's place (docs/spec/delegations.md).
+"""The checks of a request that a delegate has signed for an owner (docs/spec/delegations.md).
 
 Invariants:
 
-- Every view has the same delegation in the owner's list, and none has its end.
-- A person is also a member of the cluster, with these keys. A workload has a token that the issuer's keys verify.
-- A delegate gets no more than its delegation names, also by way of a job.
+- Every view has the same delegation in the owner's list, and no view contains its revocation.
+- A person must also be a member of the cluster, with the same keys. A workload needs a token that the issuer's keys
+  verify.
+- A delegate gets no more than its delegation allows, not even by way of a job.
 """
 
 from __future__ import annotations
@@ -62,72 +63,76 @@ class DelegateChecks:
         self._sources = control.sources
         self._own_key = own_key
 
-    def require(self, signed: Manifest | KeyRequest, delegate: Delegate, revoked: Revocations, now: int) -> Delegation:
-        """The delegation under which the signer acts now. The caller has checked the signature and the owner.
+    def require(
+        self, signed: Manifest | KeyRequest, delegate: Delegate, revocations: Revocations, now: int
+    ) -> Delegation:
+        """Return the delegation under which the signer acts now. The caller has checked the signature and the owner.
 
         Raises ``DELEGATION``, ``EXPIRED``, ``LEDGER_UNWITNESSED``, ``UNKNOWN_OWNER``, ``REVOKED`` and ``TOKEN``.
         """
         views = self._sources.views()
         topic = delegations_topic(signed.owner, signed.owner_identity)
-        found = _in_list(views.newest, topic, delegate.name)
+        delegation = _in_list(views.newest, topic, delegate.name)
         # Anyone can name any owner, and a member who has left still has its keys.
-        if found is None:
+        if delegation is None:
             raise no_delegation(signed.owner, delegate.name)
-        views.require(lambda view: _require_same(view, signed, found), right=f"the delegation to {delegate.name}")
+        views.require(lambda view: _require_same(view, signed, delegation), right=f"the delegation to {delegate.name}")
         log = self._sources.log
-        # Its removal could be in the part of the ledger that was lost.
-        if log.lost_before and _was_listed_before_loss(views.newest, topic, found):
+        # The delegation's removal could be in the part of the ledger that was lost.
+        if log.lost_before and _was_listed_before_loss(views.newest, topic, delegation):
             raise from_lost_history(f"the delegation to {delegate.name}", signed.owner, log.lost_before)
-        found.require_delegate(delegate, now)
+        delegation.require_delegate(delegate, now)
         # A thief of a member's key could go on in the name of the member's teams.
-        revoked.require_standing("owner", delegate.identity.fingerprint)
+        revocations.require_standing("owner", delegate.identity.fingerprint)
         if delegate.issuer:
-            self._require_token(found, delegate, _token_time(signed, now), now)
+            self._require_token(delegation, delegate, _token_time(signed, now), now)
         # A team could admit a person whom the operators have removed, or give it another's name for policies.
         elif self._control.person(delegate.name) != delegate.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"this custodian knows another identity as {delegate.name}")
-        return found
+        return delegation
 
     def callers(self, signed: Manifest | KeyRequest) -> frozenset[str]:
-        """The owner and its delegates, as the ``delegate_sha256`` of leaves names them."""
+        """Return the owner and its delegates, in the form of the ``delegate_sha256`` of ledger entries."""
         listed = self._sources.views().newest.entry(delegations_topic(signed.owner, signed.owner_identity))
         return frozenset() if listed is None else _callers_in(listed.content)
 
     def _require_token(self, delegation: Delegation, delegate: Delegate, at: int, now: int) -> None:
-        text, wanted = self._token_of(delegate)
+        text, expected_audience = self._token_of(delegate)
         token = read_token(text)
 
         def check(view: View) -> None:
             listed = view.document(ISSUERS)
             issuers = _NO_ISSUERS if listed is None else listed.value
             issuer = issuers.get(delegate.issuer)
-            issuer.with_fetched(self._fetched(issuer), at=at, now=now).verify(token, wanted, at)
+            issuer.with_fetched(self._fetched(issuer), at=at, now=now).verify(token, expected_audience, at)
 
         self._sources.views(ISSUERS).require(check)
         delegation.require_claims(token)
 
     def _token_of(self, delegate: Delegate) -> tuple[str, str]:
-        """The token for this custodian, and the audience that it must have."""
+        """Return the token for this custodian, and the audience that it must have."""
         cluster_id = self._sources.log.cluster_id
         fingerprint = delegate.identity.fingerprint
         if delegate.token:
             return delegate.token, audience(cluster_id, fingerprint)
-        sealed = next((each.sealed for each in delegate.sealed_tokens if each.custodian == self._id), None)
-        wanted = custodian_audience(cluster_id, self._id)
+        sealed = next(
+            (token_copy.sealed for token_copy in delegate.sealed_tokens if token_copy.custodian == self._id), None
+        )
+        expected_audience = custodian_audience(cluster_id, self._id)
         if sealed is None:
-            raise RefusedError(Reason.TOKEN, "the request has no token for this custodian", expected=wanted)
+            raise RefusedError(Reason.TOKEN, "the request has no token for this custodian", expected=expected_audience)
         try:
             # The coordinator could copy the ciphertext into a request of its own.
             token = self._own_key().open(sealed, sealing_info(cluster_id, self._id, fingerprint))
         except RefusedError:
             raise RefusedError(Reason.TOKEN, "the token was sealed for another identity or custodian") from None
-        return token.decode("ascii", "replace"), wanted
+        return token.decode("ascii", "replace"), expected_audience
 
 
 @lru_cache(maxsize=16)
 def _callers_in(content: bytes) -> frozenset[str]:
     team = Delegations.of(content)
-    return frozenset({"", *(each.digest(team.identity) for each in team.delegations)})
+    return frozenset({"", *(delegation.digest(team.identity) for delegation in team.delegations)})
 
 
 def _in_list(view: View, topic: Topic, name: str) -> Delegation | None:
@@ -136,7 +141,7 @@ def _in_list(view: View, topic: Topic, name: str) -> Delegation | None:
 
 
 def _require_same(view: View, signed: Manifest | KeyRequest, delegation: Delegation) -> None:
-    # A withdrawal ends a delegation that is still listed.
+    # A withdrawal revokes a delegation that is still listed.
     if view.has(ended(signed.owner_identity, delegation.id)):
         raise no_delegation(signed.owner, delegation.name)
     if _in_list(view, delegations_topic(signed.owner, signed.owner_identity), delegation.name) != delegation:
@@ -144,7 +149,10 @@ def _require_same(view: View, signed: Manifest | KeyRequest, delegation: Delegat
 
 
 def _was_listed_before_loss(view: View, topic: Topic, delegation: Delegation) -> bool:
-    """A delegation has no date, and each new list repeats the others. So the last list from before counts."""
+    """A delegation has no date of issue, and each new list repeats the other delegations.
+
+    So the last list from before the loss decides.
+    """
     listed = view.entry(topic)
     while listed is not None and peek_bulletin(listed.content).issued_at >= view.log.lost_before:
         listed = view.before(topic, listed.index)
@@ -152,7 +160,7 @@ def _was_listed_before_loss(view: View, topic: Topic, delegation: Delegation) ->
 
 
 def _token_time(signed: Manifest | KeyRequest, now: int) -> int:
-    """When the token must be valid. A job waits and runs for longer than a token lasts."""
+    """Return when the token must be valid. A job waits and runs for longer than a token lasts."""
     if isinstance(signed, KeyRequest):
         return now
     # With a late start, an old token would outlast the limits on a job's lifetime.
@@ -162,7 +170,7 @@ def _token_time(signed: Manifest | KeyRequest, now: int) -> int:
 
 
 def require_allowed(delegation: Delegation, signed: Manifest | KeyRequest, headers: list[DataSetHeader]) -> None:
-    """The delegation allows what this request does with these verified headers. Raises ``DELEGATION``."""
+    """Check that the delegation allows what this request does with these verified headers. Raises ``DELEGATION``."""
     # A delegate could use more of its owner's keys and data than it was given.
     delegation.require_key(signed.key_id)
     delegation.require_classification(signed.classification)
@@ -185,19 +193,19 @@ def _require_job(delegation: Delegation, signed: Manifest, headers: list[DataSet
     # A derived key would go only to the signer, and the result would be lost when the signer leaves.
     if not signed.options.sealed_key:
         raise RefusedError(Reason.DELEGATION, "a delegate's job must have a key that is sealed for its team")
-    for about in (each.description for each in headers if each.description.layout != "job"):
+    for description in (header.description for header in headers if header.description.layout != "job"):
         # A job can copy its data into its result, which its signer can read.
         delegation.require_action(delegations.USE_DATA)
-        delegation.require_classification(about.classification)
-        delegation.require_name(about.name)
+        delegation.require_classification(description.classification)
+        delegation.require_name(description.name)
 
 
 def _require_key_commitment(delegation: Delegation, header: DataSetHeader) -> None:
-    """The request has the header's key and classification."""
+    """Check a request for the key in a header. The request is known to have the header's key and classification."""
     if header.description.layout == "job":
         delegation.require_action(delegations.RESULTS)
         # The key of the owner's own service or packed job would give away its secrets. Only a delegate's job has a
-        # fingerprint as its name, and the parts open only under their own description.
+        # fingerprint as its name, and the parts decrypt only under their own description.
         if not SHA256_HEX.fullmatch(header.description.name):
             raise delegations.only_the_teams_key(header.description.owner)
     else:

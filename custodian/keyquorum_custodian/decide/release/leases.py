@@ -1,4 +1,4 @@
-"""Whether a worker may get a key, or keep it (docs/spec/release.md).
+"""Decides whether a worker may get a key, or keep it (docs/spec/release.md).
 
 Invariants:
 
@@ -69,7 +69,7 @@ class Appraiser(Protocol):
 
 
 class QuarantineList(Protocol):
-    """The workers and the hardware that this custodian has caught."""
+    """The workers and the hardware that this custodian has quarantined."""
 
     def require_worker(self, recipient_sha256: str) -> None: ...
     def require_hardware(self, hardware: Iterable[HardwareId]) -> None: ...
@@ -83,7 +83,7 @@ class LeaseRule(ABC):
 
     @abstractmethod
     def _held(self, job_id: str, recipient_sha256: str) -> tuple[Lease, Appraisal] | None:
-        """The lease, with the appraisal of its last evidence."""
+        """Return the lease, with the appraisal of its last evidence."""
 
     @abstractmethod
     def _suspect(self, lease: Lease, before: Appraisal, error: KeyquorumError, document: bytes, now: int) -> None:
@@ -110,10 +110,10 @@ class LeaseRule(ABC):
         :func:`check_continues`. If a worker with a lease signed that it sent the evidence, and the error is in
         :data:`SUSPECT`, the worker is in quarantine afterwards.
         """
-        # A machine that was caught could return to a good state, with the key still in its memory.
+        # A machine that was quarantined could return to a good state, with the key still in its memory.
         self._quarantine.require_worker(recipient_sha256)
         held = self._held(job_id, recipient_sha256)
-        # A lease that was revoked must not come back when the revocation is lifted.
+        # A lease that was revoked must not come back after a reinstatement.
         if held is not None and held[0].revoked:
             raise RefusedError(
                 Reason.LEASE,
@@ -139,14 +139,16 @@ class LeaseRule(ABC):
             if _presents(held[1], presentation, job_id, digest, error):
                 self._suspect(*held, error, document, now)
             raise
-        # A machine that was caught could come back with new keys.
+        # A machine that was quarantined could come back with new keys.
         self._quarantine.require_hardware(appraisal.hardware)
         # Cached appraisals and reference values can still accept a revoked machine or image.
         revocations.require_worker(appraisal, recipient_sha256)
         return appraisal
 
     def is_due(self, job_id: str, recipient_sha256: str, appraisal: Appraisal, policy: KeyPolicy, now: int) -> bool:
-        """Whether this renews a lease in force, with new evidence, at a time when the key's policy asks for that."""
+        """Return whether this renews a lease in force, with new evidence, at a time when the key's policy asks for
+        that.
+        """
         held = self._held(job_id, recipient_sha256)
         if held is None or now >= held[0].until or appraisal.attested_at <= held[1].attested_at:
             return False
@@ -158,21 +160,21 @@ class LeaseRule(ABC):
 
 
 def lease_for(permit: ReleasePermit, appraisal: Appraisal) -> Lease:
-    """The lease that a release to this worker starts."""
+    """Return the lease that a release to this worker starts."""
     leaf = permit.leaf
     start = permit.now
-    nonce_ends = appraisal.attested_at + WINDOW_LIFETIME
+    nonce_expiry = appraisal.attested_at + WINDOW_LIFETIME
     # Sending old evidence again must not extend the lease.
-    if start > nonce_ends:  # check
-        start = nonce_ends
+    if start > nonce_expiry:  # check
+        start = nonce_expiry
     until = start + permit.epoch.policy.lease_seconds
     return Lease(leaf.job_id, leaf.recipient_sha256, leaf.key_id, leaf.epoch, permit.now, until, 0, "")
 
 
-def _presents(before: Appraisal, presentation: bytes, job_id: str, digest: bytes, error: KeyquorumError) -> bool:
-    """Whether the worker of the earlier appraisal signed that it sent this evidence for this job."""
+def _presents(previous: Appraisal, presentation: bytes, job_id: str, digest: bytes, error: KeyquorumError) -> bool:
+    """Return whether the worker of the earlier appraisal signed that it sent this evidence for this job."""
     try:
-        worker = PublicIdentity.from_bytes(before.signing_key)
+        worker = PublicIdentity.from_bytes(previous.signing_key)
         check_presentation(presentation, worker, job_id, digest.hex())
     except KeyquorumError as doubt:
         error.details["presentation"] = str(doubt.reason)
@@ -180,18 +182,18 @@ def _presents(before: Appraisal, presentation: bytes, job_id: str, digest: bytes
     return True
 
 
-def _check_renewal(before: Appraisal, now_shown: Appraisal, policy: KeyPolicy, now: int) -> None:
-    if now_shown.evidence_sha256 != before.evidence_sha256:  # the same evidence comes again if an answer was lost
+def _check_renewal(previous: Appraisal, present: Appraisal, policy: KeyPolicy, now: int) -> None:
+    if present.evidence_sha256 != previous.evidence_sha256:  # the same evidence comes again if an answer was lost
         # The key could have moved to another machine, or the machine could have been restarted.
-        check_continues(before, now_shown)
+        check_continues(previous, present)
     # A nonce is valid for WINDOW_LIFETIME seconds, so even the newest evidence may be that old.
-    oldest = max(before.attested_at, now - policy.reattest_seconds - WINDOW_LIFETIME)
+    oldest = max(previous.attested_at, now - policy.reattest_seconds - WINDOW_LIFETIME)
     # A host could renew the lease with evidence from before it changed the machine.
-    if now_shown.attested_at < oldest:
+    if present.attested_at < oldest:
         raise RefusedError(
             Reason.STALE,
             "the worker's evidence is too old to renew its lease",
             expected=f"evidence of {moment(oldest)} or later",
-            actual=moment(now_shown.attested_at),
+            actual=moment(present.attested_at),
             next_step="The worker must make new evidence with the custodians' present nonces.",
         )

@@ -1,7 +1,7 @@
-"""Whether a release's leaf tells auditors the truth (docs/spec/release.md).
+"""Checks that the ledger entry of a release describes it correctly to auditors (docs/spec/release.md).
 
-Invariant: the leaf names this very job, key, epoch, recipient, evidence and data, and has the present time. So no share
-leaves that the public ledger does not show.
+Invariant: the entry names exactly this job, key, epoch, recipient, evidence and data, and carries the present time. So
+the public ledger shows every share that is released.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from keyquorum_core.release.protocol import ReleaseEntry
 from keyquorum_core.times import between, moment
 
 LEAF_SKEW: Final = 120
-"""The largest difference in seconds between a leaf's time and this custodian's clock."""
+"""The largest difference in seconds between a ledger entry's time and this custodian's clock."""
 
 
 def check_names_request(
@@ -34,7 +34,7 @@ def check_names_request(
 ) -> None:
     """Raises ``WRONG_JOB``, ``TOO_LARGE``, ``LEAF`` or ``STALE``. ``evidence`` is empty for an owner.
     ``granted`` says whether the request has a grant."""
-    # With the leaf of another job, this release would not be in the ledger.
+    # With the ledger entry of another job, this release would not be in the ledger.
     _require_same(Reason.WRONG_JOB, "job", expected=job_id, actual=leaf.job_id)
     _require_same(Reason.WRONG_JOB, "manifest", expected=manifest_sha256, actual=leaf.manifest_sha256)
     check_size("evidence", evidence, MAX_DOCUMENT_BYTES)
@@ -44,26 +44,28 @@ def check_names_request(
     if evidence:
         evidence_sha256 = hashlib.sha256(evidence).hexdigest()
         if isinstance(signed, Manifest):
-            data_sets, nodes = signed.options.data_sets, signed.options.nodes
+            data_sets = signed.options.data_sets
+            nodes = signed.options.nodes
     elif granted and isinstance(signed, KeyRequest):
         data_sets = (signed.name,)
     # A coordinator could hide from a data set's owner that the data was used.
     _require_same(Reason.LEAF, "list of data sets", expected=data_sets, actual=leaf.data)
-    # It could show auditors one machine, and have the key released to another.
+    # A coordinator could show auditors one machine, and have the key released to another.
     _require_same(Reason.LEAF, "evidence", expected=evidence_sha256, actual=leaf.evidence_sha256)
-    # It could run a job on another number of machines, or have the key of the ranks' network released to the owner.
+    # A coordinator could run a job on another number of machines, or have the key of the ranks' network released to the
+    # owner.
     _require_same(Reason.LEAF, "number of machines", expected=nodes, actual=len(leaf.ranks) or 1)
-    # It could hide who acted for the owner.
+    # A coordinator could hide who acted for the owner.
     _require_same(Reason.LEAF, "delegate", expected=delegate_sha256(signed), actual=leaf.delegate_sha256)
-    # It could hide which key and epoch were used.
+    # A coordinator could hide which key and epoch were used.
     _require_same(Reason.LEAF, "key", expected=signed.key_id, actual=leaf.key_id)
     _require_same(Reason.LEAF, "epoch", expected=signed.epoch, actual=leaf.epoch)
-    # It could hide where the job may send data.
+    # A coordinator could hide where the job may send data.
     _require_same(Reason.LEAF, "egress", expected=egress, actual=leaf.egress)
     slots = signed.slot_count if isinstance(signed, KeyRequest) else 0
-    # It could show one release where there were a thousand.
+    # A coordinator could show one release where there were a thousand.
     _require_same(Reason.LEAF, "number of slots", expected=slots, actual=leaf.slots)
-    # It could use an old leaf again, or put the release at another time for auditors.
+    # A coordinator could use an old ledger entry again, or put the release at another time for auditors.
     if not now - LEAF_SKEW <= leaf.time <= now + LEAF_SKEW:
         raise RefusedError(
             Reason.STALE,
@@ -75,7 +77,10 @@ def check_names_request(
 
 
 def check_names_recipient(leaf: ReleaseEntry, *, recipient_sha256: str, development: bool) -> None:
-    """Compares the leaf with what the gate has found out about the recipient. Raises ``RECIPIENT`` or ``LEAF``."""
+    """Compares the ledger entry with what the custodian has found out about the recipient.
+
+    Raises ``RECIPIENT`` or ``LEAF``.
+    """
     # The ledger must name the key that can read the share. Owners verify results by it.
     if leaf.recipient_sha256 != recipient_sha256:
         raise RefusedError(

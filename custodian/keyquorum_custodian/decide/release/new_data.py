@@ -1,7 +1,8 @@
-"""Whether this custodian endorses an epoch's sealing key for new data (docs/spec/data-set.md).
+"""Decides whether this custodian endorses an epoch's sealing key for new data (docs/spec/data-set.md).
 
-Invariant: new data is sealed only to the newest epoch of a real key, whose seeds only the present custodians hold.
-An epoch with a previous rule counts for a week. This custodian must have read the whole ledger, and recently.
+Invariant: new data is sealed only to the newest epoch of a key that is not a canary, and whose seeds only the present
+custodians hold. An epoch with a previous quorum rule is still endorsed for a week. This custodian must have read the
+whole ledger recently.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ _LONGEST: Final = 366 * 86400
 
 
 def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> EpochWithSeeds:
-    """The epoch, if it is active."""
+    """Return the epoch, or raise an error unless new data may be sealed to it."""
     checks.own.restored.require_proved()
     checks.own.require_current(now)  # the epoch could have been retired
-    checks.require_roster(now)  # the next one could remove a holder of its seeds
+    checks.require_roster(now)  # the next roster could remove a holder of the seeds
     checks.own.restored.require_served(key_id, number)
     epoch = checks.own.epochs.active(key_id, number)
-    # Its file would have the right fingerprint, and the coordinator may erase a canary at any time.
+    # A canary's sealing key would have the right fingerprint, and the coordinator may erase a canary at any time.
     if epoch.policy.canary:
         raise RefusedError(Reason.CANARY, "no data can be sealed to a canary key", next_step="Use another key.")
     epoch.require_active()
@@ -39,7 +40,11 @@ def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> EpochWit
 
 
 def permit_endorsement(checks: Checks, epoch: EpochWithSeeds, certified: Quorum, now: int) -> EndorsementPermit:
-    """``certified`` is the rule in the epoch's certificate. Raises as :func:`for_new_data`, and ``QUORUM_RULE``."""
+    """Issue the permit for an endorsement.
+
+    ``certified`` is the quorum rule in the epoch's certificate. Raises the errors of :func:`for_new_data`, and
+    ``QUORUM_RULE``.
+    """
     for_new_data(checks, epoch.key_id, epoch.epoch, now)
     sources = checks.control.sources
     require_sealable(certified, epoch.suite)
@@ -64,6 +69,8 @@ def _roster_in(log: ChangeLog, digest: str) -> Roster | None:
 
 
 def _end_date(epoch: EpochWithSeeds, now: int) -> int:
-    """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now, unless it
-    keeps epochs for less than an hour."""
+    """Return until when data may be sealed to an epoch.
+
+    Its policy keeps it that long even if it is retired now, unless it keeps epochs for less than an hour.
+    """
     return now + min(max(epoch.policy.retain_seconds, SHORTEST_SECONDS), _LONGEST)

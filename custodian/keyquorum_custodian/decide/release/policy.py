@@ -1,4 +1,4 @@
-"""This custodian's own Cedar policies (docs/spec/policy.md). :class:`PolicyDecisionPoint` in core makes each decision.
+"""Applies this custodian's own Cedar policies (docs/spec/policy.md). :class:`PolicyDecisionPoint` evaluates them.
 
 Invariants:
 
@@ -42,13 +42,13 @@ _HOW_TO_INSTALL: Final = (
 )
 
 
-def policy_kinds(seat: DecidingRole) -> tuple[BulletinKind[object], ...]:
-    """The kinds of bulletin for this custodian's policies and lists."""
-    return (policy_kind(seat), EXPORT, SANCTIONS)
+def policy_kinds(role: DecidingRole) -> tuple[BulletinKind[object], ...]:
+    """Return the kinds of bulletin for this custodian's policies and lists."""
+    return (policy_kind(role), EXPORT, SANCTIONS)
 
 
 def worker_facts(appraisal: Appraisal, now: int = NEVER_INSPECTED) -> WorkerFacts:
-    """The facts about a worker that policies can use, from its evidence and from the inventory.
+    """Return the facts about a worker that policies can use, from its evidence and from the inventory.
 
     Without ``now`` (unix seconds), no inspection is recent.
     """
@@ -76,28 +76,31 @@ class _InView:
 
     view: View
 
-    def __init__(self, seat: DecidingRole) -> None:
-        self._policy = policy_kind(seat)
+    def __init__(self, role: DecidingRole) -> None:
+        self._policy = policy_kind(role)
 
     def engine(self) -> PolicyEngine | None:
-        found = self.view.document(self._policy)
-        return None if found is None else found.value
+        document = self.view.document(self._policy)
+        return None if document is None else document.value
 
     def list_named(self, name: str) -> ControlledList | None:
-        found = self.view.document(_LISTS[name])
-        return None if found is None else found.value
+        document = self.view.document(_LISTS[name])
+        return None if document is None else document.value
 
 
 class Policies:
-    """Its methods raise the errors of :meth:`PolicyDecisionPoint.decide`. A result is that of the accepted policy."""
+    """Evaluates the policy of every view, and returns the result of the accepted policy.
 
-    def __init__(self, seat: DecidingRole, quorum: QuorumFacts, sources: Sources, time: SteadyTime) -> None:
-        self.seat = seat
+    The methods raise the errors of :meth:`PolicyDecisionPoint.decide`.
+    """
+
+    def __init__(self, role: DecidingRole, quorum: QuorumFacts, sources: Sources, time: SteadyTime) -> None:
+        self.seat = role
         self._sources = sources
         self._time = time
-        self._kinds = policy_kinds(seat)
-        self._documents = _InView(seat)
-        self._seat = PolicyDecisionPoint(seat, quorum, self._documents, time, how_to_install=_HOW_TO_INSTALL)
+        self._kinds = policy_kinds(role)
+        self._documents = _InView(role)
+        self._decision_point = PolicyDecisionPoint(role, quorum, self._documents, time, how_to_install=_HOW_TO_INSTALL)
         self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_KEPT_WORKERS)
 
     def check_recipient(
@@ -110,7 +113,7 @@ class Policies:
 
         def check(view: View) -> CedarDecision:
             approvals = partial(approvers.among, view, job)
-            decision = self._seat.check_release(job, worker, logged=True, approvals=approvals)
+            decision = self._decision_point.check_release(job, worker, logged=True, approvals=approvals)
             # A coordinator could withhold the successor of a policy that permits too much.
             revocations.require_standing("policy", decision.bundle_digest)
             return decision
@@ -120,9 +123,12 @@ class Policies:
     def check_data(
         self, data: DataFacts, job: JobFacts, appraisal: Appraisal, approvers: Approvers, revocations: Revocations
     ) -> None:
-        """This worker may open a data set. All rules for jobs with the data's classification apply, too."""
+        """Check that this worker may decrypt a data set.
+
+        All rules for jobs with the data's classification apply, too.
+        """
         worker = self._facts(appraisal)
-        self._require(lambda _: self._seat.decide(lambda situation: situation.open(data, job, worker)))
+        self._require(lambda _: self._decision_point.decide(lambda situation: situation.open(data, job, worker)))
         # A job could call itself public, and so escape the rules for jobs with this classification.
         self.check_recipient(data.applied_to(job), appraisal, approvers, revocations)
 
@@ -131,23 +137,23 @@ class Policies:
     ) -> CedarDecision:
         """See :meth:`PolicyDecisionPoint.check_ceremony`."""
         asked = action, key_id, epoch, age, tuple(operators)
-        return self._require(lambda _: self._seat.check_ceremony(*asked, scheduled=scheduled))
+        return self._require(lambda _: self._decision_point.check_ceremony(*asked, scheduled=scheduled))
 
     def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> CedarDecision:
         """See :meth:`PolicyDecisionPoint.check_enrolment`."""
         names = tuple(operators)
-        return self._require(lambda _: self._seat.check_enrolment(enrolled, cluster, names))
+        return self._require(lambda _: self._decision_point.check_enrolment(enrolled, cluster, names))
 
     def in_force(self) -> tuple[PolicyEngine, Situation]:
-        """The accepted policy and its circumstances. Use it for advice only."""
+        """Return the accepted policy and its circumstances. Use it for advice only."""
         self._documents.view = self._sources.views(*self._kinds).newest
-        return self._seat.in_force()
+        return self._decision_point.in_force()
 
     def all_in_force(self) -> list[tuple[PolicyEngine, Situation]]:
-        """The distinct policies and circumstances of all views, the accepted ones first."""
-        found: list[tuple[PolicyEngine, Situation]] = []
-        self._require(lambda _: found.append(self._seat.in_force()))
-        return [each for place, each in enumerate(found) if each not in found[:place]]
+        """Return the distinct policies and circumstances of all views, the accepted ones first."""
+        policies: list[tuple[PolicyEngine, Situation]] = []
+        self._require(lambda _: policies.append(self._decision_point.in_force()))
+        return [policy for position, policy in enumerate(policies) if policy not in policies[:position]]
 
     def _require(self, check: Callable[[View], T]) -> T:
         def in_view(view: View) -> T:

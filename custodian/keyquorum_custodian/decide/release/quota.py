@@ -2,7 +2,8 @@
 
 Invariants:
 
-- Each custodian counts only its own releases, each leaf once, however many views there are. A refusal counts nothing.
+- Each custodian counts only its own releases, each ledger entry once, however many views there are. A refusal counts
+  nothing.
 - An owner and its delegates share the limit by the rule of :class:`ReleaseAllowance`.
 """
 
@@ -20,7 +21,7 @@ class Quota:
     """At most ``limit`` releases per owner in any 3600 seconds. Each slot counts as one release. ``past`` contains the
     releases before a restart as (owner, Unix seconds, number, caller), oldest first.
 
-    A caller is the ``delegate_sha256`` of a leaf, so it is empty for the owner itself.
+    A caller is the ``delegate_sha256`` of a ledger entry, so it is empty for the owner itself.
     """
 
     def __init__(self, limit: int, past: Iterable[tuple[str, int, int, str]] = ()) -> None:
@@ -36,7 +37,7 @@ class Quota:
         take the reserve of one of its other ``callers``."""
         allowance = self._owners[owner]
         used = allowance.used(now)
-        if 2 * (used + number) <= self.limit:  # no one's reserve is in this half
+        if 2 * (used + number) <= self.limit:  # this half of the limit contains no one's reserve
             return
         wait = allowance.wait(self.limit, now, number, caller, callers())
         if wait != 0:
@@ -59,16 +60,16 @@ class Quota:
         )
 
     def most_used(self, now: int) -> float:
-        """The part of the limit that the busiest owner has used."""
+        """Return the fraction of the limit that the busiest owner has used."""
         return max((allowance.used(now) for allowance in self._owners.values()), default=0) / self.limit
 
     def busy(self, now: int) -> dict[str, int]:
-        """The releases of each owner that has used at least half of the limit."""
+        """Return the number of releases of each owner that has used at least half of the limit."""
         used = {owner: allowance.used(now) for owner, allowance in self._owners.items()}
         return {owner: number for owner, number in used.items() if 2 * number >= self.limit}
 
     def exhausted(self, now: int) -> list[str]:
-        """The owners that :meth:`check` refuses even one release."""
+        """Return the owners to which :meth:`check` refuses even one release."""
         return [owner for owner, used in self.busy(now).items() if used >= self.limit]
 
     def count(self, owner: str, now: int, number: int = 1, caller: str = "") -> None:

@@ -1,7 +1,7 @@
-"""A request for a share, and what follows from its signed bytes.
+"""A request for a share, and the values that follow from its signed bytes.
 
-Invariant: the coordinator has chosen every byte of a request. Only what an owner's signature or the ledger covers is
-believed.
+Invariant: the coordinator controls every byte of a request. The checks believe only what an owner's signature or the
+ledger covers.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from keyquorum_core.release.key_request import KeyRequest, open_owned
 
 @dataclass(frozen=True, slots=True)
 class Inclusion:
-    """A proof that the ledger contains a leaf: its ``index``, the ``size`` of the tree, and the 32-byte hashes in
-    ``proof``."""
+    """A proof that the ledger contains an entry: its ``index``, the ``size`` of the tree, and the 32-byte hashes in
+    ``proof``.
+    """
 
     index: int
     size: int
@@ -33,14 +34,14 @@ NOWHERE: Final = Inclusion(0, 0, ())
 
 @dataclass(frozen=True, slots=True)
 class FirstEntry:
-    """A job's ``job.submitted`` leaf (exact bytes), and the proof that the ledger contains it."""
+    """A job's ``job.submitted`` ledger entry (exact bytes), and the proof that the ledger contains it."""
 
     leaf: bytes
     inclusion: Inclusion
 
 
 NO_FIRST_LEAF: Final = FirstEntry(b"", NOWHERE)
-"""Used when a request has no first leaf: the job's epoch is active, or the coordinator runs an earlier version."""
+"""Used when a request has no first entry: the job's epoch is active, or the coordinator runs an earlier version."""
 
 
 class ShareRequest(Protocol):
@@ -67,11 +68,11 @@ class ShareRequest(Protocol):
 
     @property
     def first(self) -> FirstEntry:
-        """For a retired epoch, the job's first leaf."""
+        """The job's first ledger entry, which is needed only for a retired epoch."""
 
     @property
     def data(self) -> tuple[DataInput, ...]:
-        """The headers and grants of the data sets to open."""
+        """The headers and grants of the data sets to decrypt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,16 +90,16 @@ class VerifiedRequest:
     @staticmethod
     def open(envelope: bytes, owner: PublicIdentity) -> VerifiedRequest:
         """Raises ``SIGNATURE…`` unless this owner has signed it, or a delegate that it names."""
-        asked = open_owned(envelope, owner)
-        binding = asked.binding()
+        request = open_owned(envelope, owner)
+        binding = request.binding()
         return VerifiedRequest(
-            manifest=asked.document,
+            manifest=request.document,
             owner=owner,
             job_id=binding.job_id,
             subject=binding.subject,
-            owner_hpke_sha256=hashlib.sha256(asked.document.owner_hpke).hexdigest(),
+            owner_hpke_sha256=hashlib.sha256(request.document.owner_hpke).hexdigest(),
             context=binding.context(),
-            facts=JobFacts.of(asked.document, binding.job_id),
+            facts=JobFacts.of(request.document, binding.job_id),
         )
 
 

@@ -1,10 +1,10 @@
-"""Whether a grant has a run left (docs/spec/grant.md, "Runs").
+"""Decides whether a grant that limits its runs has a run left (docs/spec/grant.md, "Runs").
 
 Invariants:
 
 - Runs are counted in the ledger, which gives all custodians the same order. With counts of their own, a coordinator
   would ask another quorum for each run.
-- A run gets a share only if its leaf is decided, and is among the first that the grant allows.
+- A run gets a share only if its ledger entry is committed, and is among the first that the grant allows.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from keyquorum_core.errors import Reason, RefusedError
 
 
 class ReadingProgress(Protocol):
-    """How many leaves are read, and how many of these are decided. ``since`` is when the log replaced another."""
+    """How many ledger entries are read, and how many of them are committed.
+
+    ``since`` is when the log replaced another.
+    """
 
     @property
     def read(self) -> int: ...
@@ -36,13 +39,13 @@ class RunRule(ABC):
 
     @abstractmethod
     def _index(self, grant: Grant, job_id: str, recipient_sha256: str) -> int | None:
-        """The index of the first leaf of this run."""
+        """Return the index of this run's first ledger entry."""
 
     @abstractmethod
     def _count_before(self, grant: Grant, leaf: int) -> int: ...
 
     def can_count(self, grant: Grant) -> bool:
-        """Whether this ledger has all runs of the grant."""
+        """Return whether this ledger has all runs of the grant."""
         return grant.issued_at >= self._progress.since
 
     def require_left(self, grant: Grant, job_id: str, recipient_sha256: str) -> None:
@@ -61,9 +64,9 @@ class RunRule(ABC):
             raise RefusedError(Reason.GRANT, message, next_step="Ask the data's owner for another grant.")
 
     def require_committed(self, grant: Grant, job_id: str, recipient_sha256: str) -> None:
-        """Raises :class:`RefusedError` (``LEDGER_UNWITNESSED``) unless a decided checkpoint contains this run."""
+        """Raises :class:`RefusedError` (``LEDGER_UNWITNESSED``) unless a committed checkpoint contains this run."""
         index = self._index(grant, job_id, recipient_sha256)
-        # A run that is in no leaf would not be counted.
+        # A run that is in no ledger entry would not be counted.
         if index is None:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,

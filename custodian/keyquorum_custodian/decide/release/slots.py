@@ -1,6 +1,7 @@
-"""The checks of a request for slots (docs/spec/small-ciphertext.md).
+"""The checks of a request for key slots, which encrypt small secrets (docs/spec/small-ciphertext.md).
 
-Invariant: no slot is opened under an epoch below its owner's limit. An heir without a limit of its own has the giver's.
+Invariant: no slot is released under an epoch that is older than its owner allows. A new owner that has set no limit
+inherits the limit of the previous owner.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ class CipherName(NamedTuple):
 
 
 def check_slots(names: Names, request: KeyRequest, seeds: int, *, with_data: bool) -> None:
-    """For a custodian with this many seeds. Raises ``TOO_LARGE``, ``DIGEST`` or ``EPOCH``."""
+    """Check a request at a custodian with this many seeds. Raises ``TOO_LARGE``, ``DIGEST`` or ``EPOCH``."""
     require_room(seeds, request.slot_count)
-    # A right to use slots must not open a data set with the same name.
+    # A right to use slots must not decrypt a data set with the same name.
     if with_data:
         raise RefusedError(Reason.DIGEST, "a request for key slots cannot decrypt a data set")
     cipher = CipherName(request.owner, request.key_id, request.name)
@@ -35,10 +36,10 @@ def check_slots(names: Names, request: KeyRequest, seeds: int, *, with_data: boo
 
 
 def require_allowed_epoch(names: Names, identity: PublicIdentity, cipher: CipherName, epoch: int) -> None:
-    """The owner with this identity has not retired the epoch for this cipher. Raises ``EPOCH``."""
+    """Check that the owner with this identity has not retired the epoch for this cipher. Raises ``EPOCH``."""
     chains = names.chains(cipher.owner, identity.fingerprint) or [[]]
     oldest = max(_oldest(names.view, cipher, [identity, *chain]) for chain in chains)
-    # A thief of old ciphertexts could have them opened after their owner has moved on.
+    # A thief of old ciphertexts could have them decrypted after their owner has moved on.
     if epoch < oldest:
         raise RefusedError(
             Reason.EPOCH,
@@ -50,13 +51,16 @@ def require_allowed_epoch(names: Names, identity: PublicIdentity, cipher: Cipher
 
 
 def _oldest(view: View, cipher: CipherName, holders: list[PublicIdentity]) -> int:
-    """The highest limit of these identities, up to the first one whose limit is decided. 0 without a limit."""
+    """Return the highest limit of these identities, up to the first one whose limit is committed.
+
+    Return 0 if there is none.
+    """
     oldest = 0
     for holder in holders:
         topic = cipher_topic(holder, cipher.owner, cipher.key_id, cipher.name)
         limit = view.entry(topic)
         oldest = max(oldest, topic.read(limit))
-        # An heir's limit ends the giver's, which is a wider right.
+        # A new owner's limit replaces that of the previous owner. That can grant access, so it must be committed.
         if limit is not None and view.is_committed(limit):
             break
     return oldest

@@ -1,4 +1,4 @@
-"""What the views say about a worker's evidence (docs/spec/release.md). :func:`appraise` in core judges each.
+"""Combines what the views say about a worker's evidence (docs/spec/release.md). :func:`appraise` judges it in each.
 
 Invariants:
 
@@ -19,19 +19,23 @@ from keyquorum_custodian.decide.views import View, Views
 
 
 def common_appraisal(views: Views, appraise: Callable[[ReferenceValues, Inventory], Appraisal]) -> Appraisal:
-    """The appraisal under the accepted documents. Raises the errors of ``appraise``, and ``APPROVAL``."""
-    made: dict[tuple[str, str], Appraisal] = {}
+    """Return the appraisal under the accepted documents. Raises the errors of ``appraise``, and ``APPROVAL``."""
+    appraisals: dict[tuple[str, str], Appraisal] = {}
 
     def check(view: View) -> None:
         reference = view.required(REFERENCE_VALUES)
         inventory = view.required(INVENTORY)
-        if (digests := (reference.digest, inventory.digest)) not in made:
-            made[digests] = appraise(reference.value, inventory.value)
-            _require_same(next(iter(made.values())), made[digests])
+        if (digests := (reference.digest, inventory.digest)) not in appraisals:
+            appraisals[digests] = appraise(reference.value, inventory.value)
+            _require_same(next(iter(appraisals.values())), appraisals[digests])
 
     views.require(check)
-    accepted, *others = made.values()
-    return replace(accepted, not_after=min(each.not_after for each in made.values())) if others else accepted
+    accepted, *others = appraisals.values()
+    return (
+        replace(accepted, not_after=min(appraisal.not_after for appraisal in appraisals.values()))
+        if others
+        else accepted
+    )
 
 
 def _require_same(accepted: Appraisal, following: Appraisal) -> None:
@@ -54,12 +58,15 @@ def _require_same(accepted: Appraisal, following: Appraisal) -> None:
 
 
 def _names(appraisal: Appraisal) -> list[tuple[str, str]]:
-    """A service names an image for each type of evidence. On Azure, that is the paravisor."""
+    """Return the names of the images.
+
+    A service names an image for each type of evidence. On Azure, that is the paravisor.
+    """
     return [(item.image, item.software) for item in appraisal.items]
 
 
 def keeps_inspection(before: Inspection | None, after: Inspection | None) -> bool:
-    """Whether a machine's inspection stays, or is only repeated by the same inspector."""
+    """Return whether a machine's inspection stays, or is only repeated by the same inspector."""
     # The operators could have withdrawn it. A policy could forbid the inspector of a first one.
     if before is None or after is None:
         return before is after
