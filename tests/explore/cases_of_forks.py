@@ -48,15 +48,16 @@ DEFENCES = {
         "push, push another, continue, push",
     ),
     "a lost revocation stops a withheld list": (
-        "services", UNDONE, Rights._check_service, "view.has(cleared(*service_key))", "False", "withdraw, continue, sign"
+        "services", UNDONE, Rights._check_service, "view.has(cleared(*service_key))", "False",
+        "withdraw, continue, sign"
     ),
     "only a refusal ends a refusal": (
         "approvals", UNDONE, retained.supersedes,
-        "if lost.means.startswith(REFUSED)", "if False", "refuse, continue, sign"
+        "if lost.value.startswith(REFUSED)", "if False", "refuse, continue, sign"
     ),
     "only an erasure ends an erasure": ("erasures", UNDONE, retained.supersedes, "== DESTROYED:", "== 0:", ONCE),
     "another change can set the same mark": (
-        "transfers", STUCK, retained.supersedes, "change.means == lost.means", "False", "accept, wait, continue, wait"
+        "transfers", STUCK, retained.supersedes, "change.value == lost.value", "False", "accept, wait, continue, wait"
     ),
     "only a list with its entries ends a revocation": (
         "revocations", UNDONE, RetainedChanges._is_superseded,
@@ -64,7 +65,8 @@ DEFENCES = {
     ),
     "each lost log counts": (
         "revocations", UNDONE, RetainedChanges._load,
-        "self._kept.setdefault(str(tag), [])", "self._kept[str(tag)] = []; self._kept[str(tag)]",
+        "self._retained.setdefault(str(tag), [])",
+        "self._retained[str(tag)] = []; self._retained[str(tag)]",
         "revoke alice, continue, revoke bob, continue",
     ),
     "documents restrict from the approval on": (
@@ -74,7 +76,9 @@ DEFENCES = {
         "revocations", HIDDEN, LedgerDocuments.update, "(*newest, *decided)", "newest",
         "revoke bob, continue, revoke alice, lift alice",
     ),
-    "statements name what is held back": ("ciphers", FALSE, RetainedChanges._in_force, "if rival is not None", "if False", ONCE),
+    "statements name what is held back": (
+        "ciphers", FALSE, RetainedChanges._in_force, "if rival is not None", "if False", ONCE
+    ),
     # After a lost approval, its kept mark refuses too. So only a log that has lost none shows this defence.
     "the log's own refusal counts": (
         "approvals", FALSE, Approvers._in_force, "not view.value(", "0 and view.value(", "continue, refuse"

@@ -50,7 +50,7 @@ def cluster(tmp_path):
 
 def test_a_revocation_in_the_old_format_outlasts_a_change_that_omits_it(cluster):
     cluster.enter(change := cluster.change("revocations", cluster.body_revoking("b" * 64)))
-    assert {subject for _, subject in cluster.node.withdrawn.current().revoked} == {"a" * 64, "b" * 64}
+    assert {subject for _, subject in cluster.node.revocations.current().revoked} == {"a" * 64, "b" * 64}
     assert cluster.held_back() == {peek_bulletin(change).digest}
 
 
@@ -87,14 +87,14 @@ def test_a_new_custodian_releases_once_a_quorum_has_accepted_the_revocations_as_
     kept = ["a" * 64] if first_change == "keeps the old entry" else []
     changes.enter(committee, cluster.change("revocations", cluster.body_revoking(*kept, "b" * 64)))
     new = committee.nodes["se-1"]
-    ceremonies.refused(Reason.STALE, new.withdrawn.current)
+    ceremonies.refused(Reason.STALE, new.revocations.current)
     offers = [content for node in committee.nodes.values() for each in node.changes.offers for content in each()]
     changes.enter(committee, *offers)
     if not kept:
-        ceremonies.refused(Reason.STALE, new.withdrawn.current)
+        ceremonies.refused(Reason.STALE, new.revocations.current)
         complete = cluster.change("revocations", cluster.body_revoking("a" * 64, "b" * 64))
         new.bulletins.accept(complete)  # its own operator helps
-    assert {subject for _, subject in new.withdrawn.current().revoked} == {"a" * 64, "b" * 64}
+    assert {subject for _, subject in new.revocations.current().revoked} == {"a" * 64, "b" * 64}
 
 
 @pytest.mark.quick
@@ -139,7 +139,7 @@ async def test_before_the_upgrade_a_coordinator_can_relay_only_the_operators_new
                 (Reason.MALFORMED, b"{}"),
             ):
                 assert (await refusal(relay(RevokeRequest(document=envelope)))).reason is reason
-        assert node.withdrawn.current().revoked.keys() == {("owner", "a" * 64)}
+        assert node.revocations.current().revoked.keys() == {("owner", "a" * 64)}
     finally:
         await server.stop(0)
         committee.close()

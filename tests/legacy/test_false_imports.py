@@ -329,20 +329,20 @@ ENTRY = f"key-2/2/{'a' * 64}"
 
 def test_a_kept_import_hides_no_newest_epoch(committee):
     node = import_beside_a_fork(committee, (ENTRY, f"key-2/9/{'b' * 64}"), (ENTRY, ENTRY))
-    assert node.changes.restricting(old_key("key-2"))[-1].means == "9"
+    assert node.changes.restricting(old_key("key-2"))[-1].value == "9"
     assert node.ceremonies._seat.imported("key-2") == 2
 
 
 def test_a_kept_import_confirms_no_epoch_that_the_log_has_a_later_one_of(committee):
     node = import_beside_a_fork(committee, (ENTRY, ENTRY), (ENTRY, f"key-2/9/{'b' * 64}"))
-    assert node.changes.restricting(old_key("key-2"))[-1].means == f"2/{'a' * 64}"
+    assert node.changes.restricting(old_key("key-2"))[-1].value == f"2/{'a' * 64}"
     epoch = SimpleNamespace(key_id="key-2", epoch=2, certificate_digest="a" * 64)
     refused(Reason.NO_QUORUM, node.older_epochs.require_confirmed, epoch)
 
 
 def test_a_kept_import_hides_no_seeds(committee):
     node = import_beside_a_fork(committee, (ENTRY, ENTRY), (ENTRY, ENTRY + HELD))
-    assert node.changes.restricting(old_epoch("key-2/2"))[-1].means == ENTRY
+    assert node.changes.restricting(old_epoch("key-2/2"))[-1].value == ENTRY
     assert node.older_epochs.has_seeds("key-2/2")
 
 

@@ -111,7 +111,7 @@ def test_the_roster_that_names_a_release_brings_every_document_into_the_ledger(s
     JoiningStore(scene.root / "de-1").trust(scene.request("olga"))
     scene.deliver("de-1")
     with scene.custodian("de-1") as node:
-        assert node.withdrawn.current().find("owner", "a" * 64)
+        assert node.revocations.current().find("owner", "a" * 64)
         assert node.owners.all().keys() == {"alice", "drill", "mallory"}
 
 
@@ -129,7 +129,7 @@ def test_a_custodian_that_joins_with_the_upgrade_takes_no_document_without_an_id
     agree(scene, oldest_release="0.3", custodians=custodians, classifications=["research", "medical"])
     scene.deliver("jp-1")
     with scene.custodian("jp-1") as node:
-        refused(Reason.STALE, node.withdrawn.current)
+        refused(Reason.STALE, node.revocations.current)
 
 
 def test_a_lift_from_before_the_upgrade_does_not_end_a_revocation_that_the_ledger_lacks(scene):

@@ -97,7 +97,7 @@ def test_an_epoch_retired_since_is_retired_by_the_recovery_statements(committee:
 def test_newer_documents_are_named_and_brought(committee: Committee) -> None:
     node, peer = brought_back(committee), committee.nodes["is-1"]
     newer = sign_bulletin(bulletin(REVOCATIONS.name, {"lifted": [], "revoked": []}), [committee.operator.identity])
-    at_once(peer.withdrawn.accept(newer))
+    at_once(peer.revocations.accept(newer))
     nonce, _ = node.restoration.challenge()
     said = all_say(committee, ME, nonce)
     error = refused(Reason.RESTORED, node.restoration.vouch, nonce, said)

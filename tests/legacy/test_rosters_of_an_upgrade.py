@@ -107,7 +107,7 @@ def test_a_custodian_offers_its_old_revocations_again_if_a_new_log_has_made_them
     committee.clock.now += 10
     enter_offers(committee, "ch-1")
     vouch(committee)
-    assert all(node.changes.decided(revoked(owner.name, GRANT)) for node in committee.nodes.values())
+    assert all(node.changes.committed(revoked(owner.name, GRANT)) for node in committee.nodes.values())
 
 
 def test_an_upgraded_custodian_keeps_a_reported_revocation_after_two_continuations_and_new_keys(tmp_path, monkeypatch):

@@ -90,11 +90,11 @@ def test_the_list_of_a_replaced_custodian_does_not_count_for_its_successor(scene
     committee = scene.committee
     enter(committee, lying_list(committee, scene.second))
     changes, content = scene.node.changes, lying_list(committee, scene.third)
-    assert COVERED in judge_list(content, changes).marks
+    assert COVERED in judge_list(content, changes).derived_entries
     successor = replace(committee.roster.custodian(scene.second), identity=Identity.generate().public)
     custodians = tuple(successor if each.id == scene.second else each for each in committee.roster.custodians)
     later = SimpleNamespace(roster=replace(committee.roster, custodians=custodians), newest=changes.newest)
-    assert COVERED not in judge_list(content, later).marks
+    assert COVERED not in judge_list(content, later).derived_entries
     node = committee.nodes[scene.second]
     enter(committee, *offers(node))
     assert node.revoked_grants.offers(node.changes, scene.second, Identity.generate(), START)

@@ -127,8 +127,8 @@ class ForkingCoordinator:
         if accepted != self.accepted[name]:
             self.accepted[name] = accepted
             self.run.append(Step("accept", name, accepted))
-        assert node.reader.decided <= len(accepted), f"{name} has committed entries that it has not accepted"
-        committed = accepted[: node.reader.decided]
+        assert node.reader.committed_size <= len(accepted), f"{name} has committed entries that it has not accepted"
+        committed = accepted[: node.reader.committed_size]
         if committed != self.committed[name]:
             self.committed[name] = committed
             self.run.append(Step("decide", name, committed))

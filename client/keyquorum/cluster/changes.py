@@ -389,7 +389,7 @@ def _undecided(statements: LedgerStatements, topic: Topic) -> list[str]:
     found = {each.newest for each in states if each.newest != each.decided}
     if found:
         with contextlib.suppress(UnavailableError):
-            found.discard(statements.decided(topic).digest)
+            found.discard(statements.committed(topic).digest)
     return sorted(found)
 
 

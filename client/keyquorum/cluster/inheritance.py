@@ -39,14 +39,14 @@ async def steps_of(changes: TopicReader, name: str, *, decided: bool = False) ->
 
 
 async def _meaning(changes: TopicReader, mark: Topic) -> str:
-    return (await changes.read([mark])).statements.newest(mark).means
+    return (await changes.read([mark])).statements.newest(mark).value
 
 
 async def _committed_value(changes: TopicReader, mark: Topic) -> str:
     statements = (await changes.read([mark])).statements
     # A liar could side with another honest custodian in each mark, and show a chain that never had the name.
     statements.agreed("the committed transfers", lambda each: tuple(one.decided for one in each.topics))
-    return statements.decided(mark).means
+    return statements.committed(mark).value
 
 
 @from_one_reading

@@ -408,7 +408,7 @@ def _as_stated(found: KeyRecord, statements: LedgerStatements, profile: Profile)
 
     with suppress(KeyquorumError):  # first, because the coordinator can withhold the next certificate
         topic = key_topic(found.key_id)
-        decided = topic.read(statements.decided(topic)).last
+        decided = topic.read(statements.committed(topic)).last
         profile.note_end(found.key_id, decided - 1, statements.roster)
     entered = statements.newest(key_topic(found.key_id)).digest
     claimed = _claimed(found)
@@ -534,7 +534,7 @@ def note_predecessors(held: Iterable[KeyRecord], profile: Profile, stated_under:
 
 def _not_newest(found: KeyRecord, statements: LedgerStatements) -> KeyquorumError:
     topic = key_topic(found.key_id)
-    if statements.newest(topic) != statements.decided(topic):
+    if statements.newest(topic) != statements.committed(topic):
         return UnavailableError(
             Reason.LEDGER_UNWITNESSED,
             f"the newest epoch of key {found.key_id} is not committed yet, and the one before is retired",

@@ -60,7 +60,7 @@ class KnownDelegates:
             self._listed |= listed
             for each in listed:
                 with suppress(UnavailableError):  # only some custodians know of the decision
-                    if statements.decided(each).digest:
+                    if statements.committed(each).digest:
                         self._decided.add(each)
 
     def is_real(self, manifest: Manifest, me: PublicIdentity) -> bool:
@@ -90,7 +90,7 @@ async def require_still_delegated(changes: TopicReader, manifest: Manifest, cloc
             next_step=f"The holder of {manifest.owner}'s key must repeat it.",
         )
     # In a fork, the coordinator could list the member again with a withheld change.
-    last, not_after = mark.read(statements.decided(mark))
+    last, not_after = mark.read(statements.committed(mark))
     end = ended(manifest.owner_identity, last)
     if not last or (await changes.read([end])).statements.latest(end).digest or clock() >= not_after:
         raise no_delegation(manifest.owner, name)

@@ -177,7 +177,7 @@ class DataSetChanges:
         # A member cannot sign under an inherited identity.
         if self._owner.delegate is not None:
             stated = (await self._changes.read([empty.topic])).statements.newest(empty.topic)
-            if not stated.means:
+            if not stated.value:
                 await report.unchanged(self._changes, empty.topic, stated.digest, what, restricts=True)
                 return
         await self._update(report, empty, lambda found, _: _removed(found), what, restricts=True)
@@ -246,7 +246,7 @@ class DataSetChanges:
             self._custodians_time = reading.statements.reached(lambda each: each.time)
             stated = [reading.statements.newest(topic)]
             if not is_certain(reading.statements, topic):
-                stated.append(reading.statements.decided(topic))
+                stated.append(reading.statements.committed(topic))
             grants = [
                 grant for each in stated if each.digest for grant in DataSetValue.of(reading.content(each)).grants
             ]
@@ -304,7 +304,7 @@ class DataSetChanges:
         """The newest list, and the decided one."""
         empty = self._team()
         reading = await self._changes.read([empty.topic], contents=True)
-        decided = reading.statements.decided(empty.topic)
+        decided = reading.statements.committed(empty.topic)
         return self._value(empty, reading), empty.of(reading.content(decided)) if decided.digest else empty
 
     def _team(self) -> Delegations:
@@ -352,7 +352,7 @@ class DataSetChanges:
         statements, tag = reading.statements, empty.topic.tag
         if not statements.problems and len({each.topic(tag).newest for each in statements.valid.values()}) == 1:
             return False
-        decided = statements.decided(empty.topic)
+        decided = statements.committed(empty.topic)
         return bool(decided.digest and empty.of(reading.content(decided)).ids - newest.ids)
 
     async def _update(

@@ -40,7 +40,7 @@ async def require_meant(session: Session, header: DataSetHeader, *, is_complete:
             raise
         await _accept_forgotten_push(changes, header, me, error)
         return False
-    if stated.means:
+    if stated.value:
         return True
     if not is_complete:
         _LOG.warning("warning: only the coordinator says that this is an upload of %s. Do not use its digest.", name)
@@ -87,17 +87,17 @@ async def _checked_value(
     topic, name = _topic(about), f"{about.owner}/{about.name}"
     statements = (await changes.read([topic, UPGRADED])).statements
     stated = statements.latest(topic)
-    if not stated.means and not is_complete:
+    if not stated.value and not is_complete:
         return stated
     if not stated.digest and statements.newest(UPGRADED).digest:
         await _require_never_listed(changes, about, header.digest, me)
         await _require_known_signer(changes, header)
-    elif not stated.means:
+    elif not stated.value:
         raise no_data_set(name)
-    elif stated.means != header.digest:
-        raise means_another(name, stated.means, header)
+    elif stated.value != header.digest:
+        raise means_another(name, stated.value, header)
     # A kept push could be from a fork, in which it has never met the push or removal that the ledger has decided.
-    if stated.means != statements.newest(topic).means:
+    if stated.value != statements.newest(topic).value:
         raise _lost_push(name)
     if about.owner == me.name and about.owner_identity != me.owner_identity:
         # A transfer could give the name back to a data set that another identity has replaced or removed.
@@ -187,7 +187,7 @@ def require_same_key(value: DataSetValue, header: DataSetHeader) -> None:
 
 def _meanings(statements: LedgerStatements, topic: Topic) -> set[str]:
     """What the name means in the ledger, and in a change that custodians keep from a lost one."""
-    return {statements.newest(topic).means, statements.latest(topic).means}
+    return {statements.newest(topic).value, statements.latest(topic).value}
 
 
 def _topic(about: DataSetDescription) -> Topic:
@@ -228,7 +228,7 @@ async def require_undisputed(
         if not await _has_used_name(changes, about, digest, other):
             continue
         topic = data_set_topic(other, about.owner, about.name)
-        if (await changes.read([topic])).statements.newest(topic).means:
+        if (await changes.read([topic])).statements.newest(topic).value:
             raise _disputed(about, digest)
         # A removal holds until that identity, or one of its heirs, signs for this data set.
         own = await data_set_in(changes, _topic(about))

@@ -108,7 +108,7 @@ async def _enter(
         return
     with report.explaining(part):
         statements = (await changes.read([value.topic])).statements
-        if statements.newest(value.topic).means == ERASED:
+        if statements.newest(value.topic).value == ERASED:
             raise too_late(notice)
         if notice.slot_files and (custodians_time := statements.reached(lambda each: each.time)):
             notice.check_time(custodians_time)  # then it is void, and trying again does not help

@@ -17,7 +17,7 @@ class _NoStatements(LedgerStatements):
     def newest(self, topic: Topic) -> StatedChange:
         return StatedChange("", "")
 
-    def decided(self, topic: Topic) -> StatedChange:
+    def committed(self, topic: Topic) -> StatedChange:
         return StatedChange("", "")
 
     def fingerprint_of(self, name: str) -> str:

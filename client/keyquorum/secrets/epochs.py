@@ -78,7 +78,7 @@ class SecretEpochs:
         statements = (await self._changes.read([mark])).statements
         decided = statements.reached(lambda each: _is_retained(each.topic(mark.tag).decided_means))
         # A notice that is not decided may exist only in a fork. And a thief could have begun to release the epoch.
-        if not decided or not _is_retained(statements.newest(mark).means) or await self._releases([epoch]):
+        if not decided or not _is_retained(statements.newest(mark).value) or await self._releases([epoch]):
             await notify(self._session, self._scope.key_id, epoch, REGISTER, [self._file])
 
     async def _stated(self, topics: Sequence[Topic]) -> list[StatedChange]:
@@ -93,7 +93,7 @@ class SecretEpochs:
         """The epochs whose release waits, each with the time at which a quorum's count ends, or 0."""
         marks = await self._stated([releasing(self._scope.key_id, each, self._file) for each in epochs])
         # Anyone can sign a notice with this file's id, but it releases only what its own signer has registered.
-        own = {epoch: each for epoch, each in zip(epochs, marks, strict=True) if each.means == self._owner.fingerprint}
+        own = {epoch: each for epoch, each in zip(epochs, marks, strict=True) if each.value == self._owner.fingerprint}
         ends = {epoch: await self._end_of(each.digest) for epoch, each in own.items()}
         return {epoch: end for epoch, end in ends.items() if end is not None}
 
@@ -121,7 +121,7 @@ class SecretEpochs:
         found: dict[int, str] = {}
         for owner in reversed(holders):
             marks = await self._stated([self._mark(owner, each) for each in epochs])
-            found |= {epoch: each.means for epoch, each in zip(epochs, marks, strict=True) if each.means}
+            found |= {epoch: each.value for epoch, each in zip(epochs, marks, strict=True) if each.value}
         return found
 
     async def _oldest(self, chains: Sequence[Sequence[PublicIdentity]]) -> list[int]:
@@ -134,9 +134,9 @@ class SecretEpochs:
         statements = (await self._changes.read(topics)).statements
         limits = list[int]()
         for topic in topics:
-            stated = statements.latest(topic), statements.newest(topic), statements.decided(topic)
-            limits += (topic.read(each) for each in stated if each.means)
-            if stated[-1].means:
+            stated = statements.latest(topic), statements.newest(topic), statements.committed(topic)
+            limits += (topic.read(each) for each in stated if each.value)
+            if stated[-1].value:
                 return limits
         return [*limits, 1]
 

@@ -43,7 +43,7 @@ class ServiceListing(DataSetChanges):
             if reading.statements.is_left_out(empty.cleared):
                 message = f"the successor ledger has left out a revocation of {what}, which would end this one"
                 raise StateError(Reason.STATE, message, next_step=f"Run `keyquorum service revoke {empty.name}` first.")
-            seen.add(after := reading.statements.newest(empty.cleared).means)
+            seen.add(after := reading.statements.newest(empty.cleared).value)
             # The coordinator could hold an attempt back until another command has revoked the name.
             if len(seen) > 1:
                 raise has_ended(what)
@@ -152,7 +152,7 @@ class ServiceListing(DataSetChanges):
         ending = listed.pop(empty.identity, set()).union(ids)
 
         def change(value: ServiceValue, reading: Reading) -> ServiceValue | None:
-            if value.after != reading.statements.newest(empty.cleared).means:
+            if value.after != reading.statements.newest(empty.cleared).value:
                 raise has_ended(f"service {name}")
             kept = tuple(each for each in value.services if each.id not in ending)
             return None if kept == value.services else replace(value, services=kept)

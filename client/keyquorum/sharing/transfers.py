@@ -403,7 +403,7 @@ class TransferMethods:
         statements = (await changes.ask([*stops, acceptance_topic(digest)], [digest])).statements
         state, earliest, ending = "cancelled", 0, False
         if mark.read(statements.newest(mark)).is_over:
-            ending = not mark.read(statements.decided(mark)).is_over
+            ending = not mark.read(statements.committed(mark)).is_over
             state = "waiting" if ending else "done"
         elif value.heir and still_waits(statements, digest, "whether the transfer waits"):
             state = "waiting"

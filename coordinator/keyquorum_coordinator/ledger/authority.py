@@ -60,7 +60,7 @@ class NewestChange(NamedTuple):
     """The newest valid change of a topic."""
 
     digest: str
-    means: str
+    value: str
     leaf_index: int
     content_sha256: str
 
@@ -88,7 +88,7 @@ class TopicTable:
         found = _stated(topic.tag, self._database)
         if found is None:
             return None
-        return InForce(found.digest, found.means, found.leaf_index, partial(self._content, found.content_sha256))
+        return InForce(found.digest, found.value, found.leaf_index, partial(self._content, found.content_sha256))
 
     def has_change(self, digest: str) -> bool:
         return bool(self._database.execute("SELECT 1 FROM valid_changes WHERE digest = ?", (digest,)).fetchall())
@@ -96,7 +96,7 @@ class TopicTable:
     def add(self, found: _Found, effect: Effect) -> None:
         self._database.execute("INSERT INTO valid_changes (digest) VALUES (?)", (effect.digest,))
         team = Delegations.of(found.content) if effect.topic.kind == Delegations.KIND else None
-        for topic, means in {**effect.marks, effect.topic: effect.means}.items():
+        for topic, means in {**effect.derived_entries, effect.topic: effect.value}.items():
             owner = (team.owner, team.identity.fingerprint) if team and topic == effect.topic else ("", "")
             row = topic.tag, effect.digest, means, found.place, found.leaf.content_sha256, *owner
             self._database.execute(_SET_TOPIC, row)
@@ -147,7 +147,7 @@ class Authority:
     async def means(self, topic: Topic, *, sure: bool = False) -> str:
         """Empty if the topic has no change."""
         found = await self.newest(topic, sure=sure)
-        return "" if found is None else found.means
+        return "" if found is None else found.value
 
     async def has_change(self, digest: str) -> bool:
         """Whether a valid change has this digest. The answer is ``sure``."""

@@ -133,7 +133,7 @@ class _Ledger:
 
     def names(self, row: _Row) -> bool:
         value = self._value(row)
-        return value is not None and value.means == row["digest"]
+        return value is not None and value.value == row["digest"]
 
     def is_still_stored(self, row: _Row) -> bool:
         """Whether it has its name and its objects. A removal deletes the objects before it writes its record."""
@@ -144,7 +144,7 @@ class _Ledger:
     def has_removed(self, row: _Row) -> bool:
         """Whether its name was removed after it was stored. A push enters the ledger only as its last step."""
         value = self._value(row)
-        return value is not None and not value.means and _is_since(value, row)
+        return value is not None and not value.value and _is_since(value, row)
 
     def may_have_removed(self, row: _Row) -> bool:
         """Whether it can have been removed since it was stored. The ledger lacks the names of older rosters."""
@@ -154,7 +154,7 @@ class _Ledger:
 
     def has_erased(self, row: _Row) -> bool:
         epoch = self._state.newest(epoch_topic(row["key_id"], row["epoch"]))
-        return epoch is not None and epoch.means == ERASED
+        return epoch is not None and epoch.value == ERASED
 
     def _value(self, row: _Row) -> InForce | None:
         about = DataSetHeader.open(row["header"]).description

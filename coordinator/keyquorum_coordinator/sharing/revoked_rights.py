@@ -35,7 +35,7 @@ from keyquorum_core.job.service import revocation_id_of
 def follow(session: Session, state: LedgerState, effect: Effect, content: bytes) -> None:
     """Mark what this valid change ends."""
     kind = effect.topic.kind
-    ids = [each.name for each in effect.marks if each.kind == "ended"]
+    ids = [each.name for each in effect.derived_entries if each.kind == "ended"]
     if kind == DataSetValue.KIND:
         value = DataSetValue.of(content)
         named = select(DataSetRow.digest).filter_by(owner=value.owner, name=value.name)

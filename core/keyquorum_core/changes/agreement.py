@@ -52,7 +52,7 @@ class StatedChange:
     """The digest of a topic's change, and its value as stored text. Both are empty if the topic has no change."""
 
     digest: str
-    means: str
+    value: str
 
 
 class LedgerStatements:
@@ -139,15 +139,15 @@ class LedgerStatements:
         """Return the topic's newest change, which the next change must replace. Raises ``NO_QUORUM``."""
         tag = topic.tag
         return self.agreed(
-            _words(topic),
+            _describe(topic),
             lambda statement: StatedChange(statement.topic(tag).newest, statement.topic(tag).newest_means),
         )
 
-    def decided(self, topic: Topic) -> StatedChange:
+    def committed(self, topic: Topic) -> StatedChange:
         """Return the topic's newest committed change, which no fork can undo. Raises ``NO_QUORUM``."""
         tag = topic.tag
         return self.agreed(
-            _words(topic),
+            _describe(topic),
             lambda statement: StatedChange(statement.topic(tag).decided, statement.topic(tag).decided_means),
         )
 
@@ -162,7 +162,7 @@ class LedgerStatements:
                 else StatedChange(state.newest, state.newest_means)
             )
 
-        return self.agreed(_words(topic), used)
+        return self.agreed(_describe(topic), used)
 
     def may_be_upgraded(self) -> bool:
         """Return whether the cluster may have begun without a minimum cluster version.
@@ -221,7 +221,7 @@ class LedgerStatements:
         if not missing:
             return Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
         if self._stated(lambda statement: digest in statement.decided):
-            return self._decided(missing)
+            return self._committed_outcome(missing)
         if last_moment and self._stated(
             lambda statement: statement.decided_time > last_moment and digest not in statement.applied
         ):
@@ -251,7 +251,7 @@ class LedgerStatements:
             lambda _: True
         ):
             return Confirmation(ChangeOutcome.UNKNOWN, missing)
-        return self._decided(missing)
+        return self._committed_outcome(missing)
 
     def _missing(self, why_not: Callable[[LedgerStatement], str]) -> dict[str, str]:
         missing = {name: why for name, why in self.problems.items() if name not in self.valid}
@@ -270,7 +270,7 @@ class LedgerStatements:
                 missing[name] = "it waits for its first decision in this ledger"
         return missing
 
-    def _decided(self, missing: Mapping[str, str]) -> Confirmation:
+    def _committed_outcome(self, missing: Mapping[str, str]) -> Confirmation:
         # A custodian that has not read the change gets no new cosignatures for its view. A malicious custodian can only
         # make this date later.
         everywhere_by = max(statement.time + statement.max_decision_age for statement in self.current.values())
@@ -342,5 +342,5 @@ def _why_not_absent(statement: LedgerStatement, topic: Topic) -> str:
     return "it keeps a change that the ledger has lost" if state.kept else ""
 
 
-def _words(topic: Topic) -> str:
+def _describe(topic: Topic) -> str:
     return f"{topic.kind.replace('-', ' ')} {topic.name}".strip()

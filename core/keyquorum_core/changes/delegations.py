@@ -270,7 +270,7 @@ class Delegations(OwnerValue):
             if STORE in delegation.actions and change.issued_at < delegation.not_after <= state.time
         ]
         derived |= {topic: "" for topic in permanent if state.newest(topic) is None}
-        return replace(effect, marks={**effect.marks, **derived})
+        return replace(effect, derived_entries={**effect.derived_entries, **derived})
 
 
 def in_ledger(state: LedgerState, owner: str, identity: PublicIdentity, name: str) -> Delegation:

@@ -122,7 +122,9 @@ class OwnerValue:
         dropped = set() if predecessor is None else self.of(predecessor.content).ids - self.ids
         # What was dropped once stays revoked, even if it is listed again.
         return Effect(
-            self.topic, change.digest, marks={ended(self.identity, listed_id): "" for listed_id in sorted(dropped)}
+            self.topic,
+            change.digest,
+            derived_entries={ended(self.identity, listed_id): "" for listed_id in sorted(dropped)},
         )
 
     @property

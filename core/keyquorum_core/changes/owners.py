@@ -253,7 +253,7 @@ class DataSetValue(OwnerValue):
             # A member could bring back a grant that the owner has signed, and has not listed.
             if self.grants and set(self.grants) != self._inherited(state):
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
-        derived = dict(OwnerValue.effect(self, change, state).marks)
+        derived = dict(OwnerValue.effect(self, change, state).derived_entries)
         if not self.digest or (current is not None and digest_before != self.digest):
             derived[replaced(self.identity, self.owner, self.name)] = ""
         inherited = self._inherited(state) if self.grants else set()
@@ -323,7 +323,7 @@ class ServiceValue(OwnerValue):
             # A new owner could list what the retired key has signed since.
             if not set(self.services).issubset(() if current is None else self.of(current.content).services):
                 raise RefusedError(Reason.UNKNOWN_OWNER, "a new owner lists new services under its own identity")
-        return replace(OwnerValue.effect(self, change, state), means=self.after)
+        return replace(OwnerValue.effect(self, change, state), value=self.after)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -382,7 +382,7 @@ class Withdrawal(OwnerValue):
         return Effect(
             self.topic,
             change.digest,
-            marks=derived | {ended(self.identity, listed_id): "" for listed_id in sorted(ids)},
+            derived_entries=derived | {ended(self.identity, listed_id): "" for listed_id in sorted(ids)},
         )
 
 
@@ -447,9 +447,9 @@ class Notice(OwnerValue):
         if value_of_topic(self.topic, state):
             raise too_late(self.notice)
         require_in_time(change, state)
-        return Effect(self.topic, change.digest, marks=self._slot_marks(change.digest, state))
+        return Effect(self.topic, change.digest, derived_entries=self._slot_entries(change.digest, state))
 
-    def _slot_marks(self, digest: str, state: LedgerState) -> dict[Topic, str]:
+    def _slot_entries(self, digest: str, state: LedgerState) -> dict[Topic, str]:
         notice = self.notice
         derived = dict[Topic, str]()
         # A member could give up all small secrets of its team.

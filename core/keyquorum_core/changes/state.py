@@ -16,7 +16,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
 
 T = TypeVar("T")
-_MAX_WORD: Final = 16 << 10
+_MAX_DECLARATION: Final = 16 << 10
 """The limit is small because a custodian's declaration needs only one signature."""
 
 
@@ -27,10 +27,10 @@ class Effect:
     topic: Topic
     digest: str
     """SHA-256 of its payload, in hex. The next change names it."""
-    means: str = ""
+    value: str = ""
     """The stored text of its value, which :meth:`Topic.read` reads. Statements repeat it for callers that must not
     get the whole change."""
-    marks: Mapping[Topic, str] = field(default_factory=dict)
+    derived_entries: Mapping[Topic, str] = field(default_factory=dict)
     """The derived entries: other topics whose newest change this becomes, each with its value there.
 
     They record facts that outlast the change, such as the revocation of a grant.
@@ -45,7 +45,7 @@ class InForce:
     """
 
     digest: str
-    means: str
+    value: str
     index: int
     load: Callable[[], bytes] = field(repr=False, compare=False)
 
@@ -89,8 +89,8 @@ def verify_signed_declaration(content: bytes, kind: str, fingerprint: str, state
 
     Raises ``TOO_LARGE``, ``ROSTER``, and as :func:`verify_bulletin`.
     """
-    if len(content) > _MAX_WORD:
-        raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"{_MAX_WORD} bytes")
+    if len(content) > _MAX_DECLARATION:
+        raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"{_MAX_DECLARATION} bytes")
     roster = roster_in_force(state)
     signers = {
         custodian.id: custodian.identity

@@ -29,7 +29,7 @@ else:
 
 class _Entry(Protocol):
     @property
-    def means(self) -> str: ...
+    def value(self) -> str: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class Topic(Generic[T]):
 
     def read(self, entry: _Entry | None) -> T:
         """Return the value in an entry of this topic."""
-        return self.parse("" if entry is None else entry.means)
+        return self.parse("" if entry is None else entry.value)
 
 
 @lru_cache(maxsize=256)  # each release and each call asks about the same topics of its owner

@@ -223,7 +223,7 @@ def follow(walk: Walk[_T], look_up: Callable[[Topic], InForce | None]) -> _T:
         topic = next(walk)
         while True:
             entry = look_up(topic)
-            topic = walk.send("" if entry is None else entry.means)
+            topic = walk.send("" if entry is None else entry.value)
     except StopIteration as end:
         return cast("_T", end.value)
 
@@ -369,7 +369,7 @@ def judge_transfer(content: bytes, state: LedgerState) -> Effect:
     derived = {} if predecessor is None else waiting.cancel(predecessor.digest, state)
     # A cancellation needs no predecessor and never expires, so its signer needs nothing from the coordinator.
     if not transfer.heir:
-        return Effect(transfer.topic, change.digest, marks=derived)
+        return Effect(transfer.topic, change.digest, derived_entries=derived)
     require_predecessor(change, predecessor)
     require_in_time(change, state)
     # The data would go to a key that is stolen, or that no longer counts.
@@ -378,7 +378,7 @@ def judge_transfer(content: bytes, state: LedgerState) -> Effect:
         raise retired_error(step)
     transfer.require_names(state.newest)
     signed_for = (transfer.heir_fingerprint,) if transfer.by_operators else (transfer.heir_fingerprint, fingerprint)
-    return Effect(transfer.topic, change.digest, marks=derived | waiting.begin(change.digest, *signed_for))
+    return Effect(transfer.topic, change.digest, derived_entries=derived | waiting.begin(change.digest, *signed_for))
 
 
 @dataclass(frozen=True, slots=True)

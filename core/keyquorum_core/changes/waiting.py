@@ -138,4 +138,6 @@ def judge_waited(content: bytes, state: LedgerState, endings: Mapping[str, Endin
     waited = peek_bulletin(waiting_entry.content)
     derived = endings[waited.kind](waited, state) if waited.kind in endings else {}
     outcome = CANCELLED if derived is None else OVER
-    return Effect(declaration.topic, change.digest, marks={**(derived or {}), topic(declaration.change): outcome})
+    return Effect(
+        declaration.topic, change.digest, derived_entries={**(derived or {}), topic(declaration.change): outcome}
+    )

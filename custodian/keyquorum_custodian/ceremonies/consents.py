@@ -90,7 +90,7 @@ class OpenConsents:
             approval = seat.keystore.approval(str(ceremony_id))
             if approval is None or approval.decision != APPROVED:
                 continue
-            if seat.changes.decided(ceremony_topic(str(ceremony_id))) is None:
+            if seat.changes.committed(ceremony_topic(str(ceremony_id))) is None:
                 age = seat.now() - number(since)
                 yield _Consent(str(ceremony_id), str(key_id), number(epoch), False, age, by_operators=True)
 
@@ -103,7 +103,7 @@ class OpenConsents:
                 str(ceremony_id), str(key_id), number(epoch), state == CeremonyState.CANCELLED, age, bool(signers)
             )
             # A fork can undo an undecided cancellation.
-            if any(seat.changes.decided(topic) for topic in consent.topics):
+            if any(seat.changes.committed(topic) for topic in consent.topics):
                 continue
             # The consents of release 0.2 are no changes, and end with their plan.
             if peek_type(blob(answer), "consent", MAX_BULLETIN_ENVELOPE) == CHANGE_TYPE:

@@ -111,7 +111,7 @@ class DestroyParticipant:
         for (key_id, epoch), digest in stored.items():
             name = f"{key_id}/{epoch}"
             # In a fork or a lost log, replaced keys and corrupt custodians can be a quorum.
-            imported = seat.changes.decided(old_epoch(name))
+            imported = seat.changes.committed(old_epoch(name))
             # A quorum has listed it as erased, so an honest custodian had the consents of all.
             if old_epoch(name).read(imported) == ImportedEpoch(digest, is_held=False):
                 seat.epochs.remove(key_id, epoch)

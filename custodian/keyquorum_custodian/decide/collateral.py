@@ -36,7 +36,7 @@ def committed_appointment(views: Views) -> InForce | None:
     stored bundle would outlast a fork.
     """
     appointed = appointment_in(views)
-    committed = views.newest.decided(Topic(SIGNER.name))
+    committed = views.newest.committed(Topic(SIGNER.name))
     if appointed is not None and (committed is None or committed.digest != appointed.digest):
         raise UnavailableError(
             Reason.LEDGER_UNWITNESSED,

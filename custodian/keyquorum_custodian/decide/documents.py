@@ -109,7 +109,7 @@ class Versions:
     """The newest valid change, the changes retained from lost logs, pending revocations, and the committed change."""
     upcoming: Sequence[Accepted[Any]] = ()
     """The changes in ``expected`` that are neither accepted nor overridden by a pin."""
-    decided: str = ""
+    committed_digest: str = ""
     """The digest of the committed change."""
     replaced: int = 0
     """The highest version that the operators have replaced without naming this custodian."""
@@ -126,7 +126,7 @@ class Versions:
 
     @property
     def committed_upcoming(self) -> Accepted[Any] | None:
-        return next((change for change in self.upcoming if change.digest == self.decided), None)
+        return next((change for change in self.upcoming if change.digest == self.committed_digest), None)
 
     @property
     def committed_successor(self) -> Accepted[Any] | None:
@@ -153,7 +153,7 @@ class Versions:
                 next_step="Ask the operators for a version that names this custodian: `keyquorum cluster apply`.",
             )
         # The coordinator could show a withheld change in a false log. No committed change would then restrict it.
-        if self.is_change and not self.decided and self.early == self.digest:
+        if self.is_change and not self.committed_digest and self.early == self.digest:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 f"this custodian got its {held.kind} after a restore, and the ledger has not committed it",

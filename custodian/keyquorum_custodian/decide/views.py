@@ -56,7 +56,7 @@ class ChangeLog(Protocol):
     """
     lost_depth: int
     """The most entries that any topic has from lost logs."""
-    kept: Callable[[str, int], list[InForce]]
+    retained: Callable[[str, int], list[InForce]]
     """Takes a tag and a size, and returns the tag's entries from lost logs that the log has not superseded within that
     size. They have the index 0.
     """
@@ -133,7 +133,7 @@ class View:
 
         An entry from a lost log has no index, and counts as earlier.
         """
-        if self.lost and len(retained := self.log.kept(topic.tag, self.settled)) >= self.lost:
+        if self.lost and len(retained := self.log.retained(topic.tag, self.settled)) >= self.lost:
             return retained[self.lost - 1]
         return self.log.at(topic.tag, min(leaf, self.size))
 
@@ -141,7 +141,7 @@ class View:
         """Return the topic's entries in this log, in order."""
         return [entry for entry in self.log.all_of(topic) if entry.index < self.size]
 
-    def decided(self, topic: Topic) -> InForce | None:
+    def committed(self, topic: Topic) -> InForce | None:
         """Return the topic's last committed entry, which no fork can undo."""
         return self.log.at(topic.tag, self.log.stated_size)
 
@@ -224,7 +224,7 @@ class Views:
 
     def lost(self, topic: Topic) -> list[InForce]:
         """Return the topic's entries that only lost logs have."""
-        return self.newest.log.kept(topic.tag, self.newest.settled)
+        return self.newest.log.retained(topic.tag, self.newest.settled)
 
 
 def pending_change(right: str) -> RefusedError:

@@ -82,7 +82,7 @@ class DrillCalls:
         worker = SimulatedWorker(request.root, request.chip_id, request.measurement, node.config.id, reference, nonces)
         shown = [(each.evidence, each.presentation) for each in request.attestations]
         async with self._one:
-            revoked, now = node.withdrawn.current(), int(node.clock())
+            revoked, now = node.revocations.current(), int(node.clock())
             verdicts = await asyncio.to_thread(worker.judge, request.job_id, shown, policy, revoked, now)
         logger().info("drill: simulated worker judged", refusals=[str(each.reason) for each in verdicts if each])
         return firmware.JudgeWorkerResponse(verdicts=[to_status(each) if each else Status() for each in verdicts])

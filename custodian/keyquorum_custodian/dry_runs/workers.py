@@ -70,7 +70,7 @@ class WorkerCandidates:
 
     def __init__(self, node: CustodianNode) -> None:
         self._clock = node.clock
-        self._revocations = node.withdrawn.current()
+        self._revocations = node.revocations.current()
         views = node.sources.views(REFERENCE_VALUES, INVENTORY)
         self._references = [each.value for each in views.versions(REFERENCE_VALUES)]
         listed, *others = (each.value.machines for each in views.versions(INVENTORY))

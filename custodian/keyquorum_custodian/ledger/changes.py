@@ -87,7 +87,7 @@ class LedgerChanges:
         """Each returns the digests of valid changes that wait for this custodian's admin."""
         self.offers: list[Callable[[], Iterable[bytes]]] = []
         """Each returns changes that this custodian wants the coordinator to enter."""
-        self.kept: Callable[[str, int], list[InForce]] = _nothing_retained
+        self.retained: Callable[[str, int], list[InForce]] = _nothing_retained
         """Given a tag and a size, returns the changes from lost logs that the first leaves have not superseded."""
         self.lost_depth = 0
         """The most changes that any topic has from lost logs."""
@@ -125,10 +125,10 @@ class LedgerChanges:
         """The topic's newest valid change, and then those that are kept from lost logs."""
         found = self.newest(topic)
         # A change that ends a kept restriction gives wider rights, so it must be decided.
-        kept = self.kept(topic.tag, self.committed_size)
+        kept = self.retained(topic.tag, self.committed_size)
         return kept if found is None else [found, *kept]
 
-    def decided(self, topic: Topic) -> InForce | None:
+    def committed(self, topic: Topic) -> InForce | None:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
         return self.at(topic.tag, self.stated_size)
 
@@ -137,7 +137,7 @@ class LedgerChanges:
         newest, installed = self.roster, self.installed
         if newest is None or installed is None or newest.version <= installed.version:
             return None
-        decided = self.decided(ROSTER)
+        decided = self.committed(ROSTER)
         if decided is None or ROSTER.read(decided) <= installed.version:
             return None
         return newest if ROSTER.read(decided) == newest.version else self._roster_of(decided.digest)
@@ -199,7 +199,7 @@ class LedgerChanges:
             size = each.index
         return found[::-1]
 
-    def meanings(self, topic: Topic, size: int) -> list[str]:
+    def values_of(self, topic: Topic, size: int) -> list[str]:
         """All that the topic has meant in the first ``size`` leaves."""
         query = "SELECT means FROM change_topics WHERE log = ? AND tag = ? AND leaf_index < ?"
         return [str(means) for (means,) in self._keystore.select(query, self._log, topic.tag, size)]
@@ -207,7 +207,7 @@ class LedgerChanges:
     def certificate_of(self, key_id: str, epoch: int) -> InForce | None:
         """The decided certificate of this epoch. An epoch from before the ledger decided does not have one."""
         topic = key_topic(key_id)
-        if (newest := self.decided(topic)) is None:
+        if (newest := self.committed(topic)) is None:
             return None
         query = "SELECT leaf_index FROM change_topics WHERE log = ? AND tag = ? AND means = ? AND leaf_index <= ?"
         means = str(EpochRange(topic.read(newest).first, epoch))
@@ -240,7 +240,7 @@ class LedgerChanges:
         """The time by which a quorum had said that a roster with this log is decided. 0 if none has."""
         confirmed = list[int]()
         for leaf, roster in self._rosters_of_log():
-            tags = {each.id: self.word(leaf, each.identity).topic.tag for each in roster.custodians}
+            tags = {each.id: self.commit_declaration(leaf, each.identity).topic.tag for each in roster.custodians}
             following, dates = self.after(ROSTER.tag, leaf.index), dict[str, int]()
             for name, tag in tags.items():
                 # Only the first word counts. A later thief of the custodian's keys could give it another date.
@@ -269,7 +269,7 @@ class LedgerChanges:
             size = found.index
         return rosters[::-1]
 
-    def word(self, roster: InForce, custodian: PublicIdentity) -> CommitDeclaration:
+    def commit_declaration(self, roster: InForce, custodian: PublicIdentity) -> CommitDeclaration:
         """What this custodian says when the leaf of this roster is decided."""
         # A fork can have the same roster after other changes, so its digest would not be enough.
         return CommitDeclaration(self.before(roster.index + 1)[0], custodian.fingerprint)
@@ -308,7 +308,7 @@ class LedgerChanges:
             return state_loss(self.lost_before)
         newest = self.at(tag, MAX_INTEGER)
         # A change in a fork could otherwise end a kept restriction at the clients.
-        kept = _strictest(tag, self.kept(tag, self.committed_size))
+        kept = _strictest(tag, self.retained(tag, self.committed_size))
         return TopicState(tag, *_stated(newest), *_stated(self.at(tag, size)), *_stated(kept))
 
     @property
@@ -395,7 +395,7 @@ class LedgerChanges:
         self._keystore.change("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", *row)
         if effect is None:
             return
-        for topic, means in {**effect.marks, effect.topic: effect.means}.items():
+        for topic, means in {**effect.derived_entries, effect.topic: effect.value}.items():
             self._unused.pop(topic.tag, None)
             self._keystore.change("INSERT INTO change_topics VALUES (?, ?, ?, ?)", self._log, topic.tag, index, means)
         if effect.topic == ROSTER:
@@ -420,13 +420,13 @@ def _kind_of(leaf: bytes) -> str:
 
 def _strictest(tag: str, kept: list[InForce]) -> InForce | None:
     """A statement has room for one kept change of a topic. It must allow no more than each of them."""
-    if len({each.means for each in kept}) > 1 and (topic := name_of(kept[0].content).topic).tag == tag:
+    if len({each.value for each in kept}) > 1 and (topic := name_of(kept[0].content).topic).tag == tag:
         if topic.kind == DataSetValue.KIND:
-            return replace(kept[0], means="")
+            return replace(kept[0], value="")
         if topic.kind == CipherValue.KIND:
             return max(kept, key=topic.read)
     return next(iter(kept), None)
 
 
 def _stated(found: InForce | None) -> tuple[str, str]:
-    return ("", "") if found is None else (found.digest, found.means)
+    return ("", "") if found is None else (found.digest, found.value)

@@ -43,7 +43,7 @@ class Transitions(Protocol):
 
     def trusts_log(self) -> bool: ...
 
-    def decided(self, read: int, accepted: int) -> int: ...
+    def count_committed(self, read: int, accepted: int) -> int: ...
 
 
 class EntryReader:
@@ -85,7 +85,7 @@ class EntryReader:
         return self._tree.end
 
     @property
-    def decided(self) -> int:
+    def committed_size(self) -> int:
         """How many of them are decided. It is stored, so it survives a restart while another custodian is away."""
         return self.changes.committed_size
 
@@ -196,20 +196,20 @@ class EntryReader:
         # With cosignatures from before the installation, the coordinator could make a rival final.
         if self.rivals.is_found():  # check
             return
-        if (decided := self._committed_now()) > self.decided:
+        if (decided := self._committed_now()) > self.committed_size:
             self._store_committed(decided)
         self._advance_time()
 
     def _committed_now(self) -> int:
-        return 0 if self.transitions is None else self.transitions.decided(self.read, self._witness.size)
+        return 0 if self.transitions is None else self.transitions.count_committed(self.read, self._witness.size)
 
     def _advance_time(self) -> None:
         # This comes last, so that a crash leaves no current view whose decisions are not stored and carried out.
         if self._told and self._witness.vouchers is not None:
-            self._witness.vouchers.advance_proposed(lambda history: self.changes.knows(history, self.decided))
+            self._witness.vouchers.advance_proposed(lambda history: self.changes.knows(history, self.committed_size))
 
     def _store_committed(self, decided: int) -> None:
-        before = self.decided
+        before = self.committed_size
         # The others can decide runs in the old log after this custodian has left it, until the new one is decided.
         since = max(self._since, int(self._clock())) if not before and self.since else self._since
         has_changes = self.changes.before(decided) != self.changes.before(before)

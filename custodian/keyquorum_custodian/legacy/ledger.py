@@ -33,7 +33,7 @@ class OlderReader(EntryReader):
         pass
 
     def _committed_now(self) -> int:
-        return min(self.read, self._witness.committed_size) if self.decided < self.read else 0
+        return min(self.read, self._witness.committed_size) if self.committed_size < self.read else 0
 
     def _read(self, leaves: Sequence[bytes], contents: Sequence[bytes], tree: CompactRange) -> None:
         # Without the cluster's id, this custodian would judge a change otherwise than the others. So it stops at one.

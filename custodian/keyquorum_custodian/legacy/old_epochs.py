@@ -61,7 +61,7 @@ class OlderEpochs:
         return self._sources.views().entries(topic)
 
     def _decided(self, topic: Topic) -> InForce | None:
-        return self._sources.views().newest.decided(topic)
+        return self._sources.views().newest.committed(topic)
 
     def _entries(self) -> tuple[str, ...]:
         held, entries = {(each.key_id, each.epoch): each.certificate_digest for each in self._epochs.all()}, []

@@ -52,7 +52,7 @@ class OlderList:
             return False
         if self._bulletins.last(REVOCATIONS) is None:
             return True
-        decided = self._changes.decided(Topic(REVOCATIONS.name))
+        decided = self._changes.committed(Topic(REVOCATIONS.name))
         return decided is not None and decided.digest == self._bulletins.digest(REVOCATIONS.name)
 
     def require_known(self) -> None:
@@ -61,7 +61,7 @@ class OlderList:
         # Before it has read the first roster, the custodian releases nothing.
         if self._settled or changes.roster is None:
             return
-        if changes.has(UPGRADED) and changes.decided(OPERATORS_COVERED) is None and not self._knows():
+        if changes.has(UPGRADED) and changes.committed(OPERATORS_COVERED) is None and not self._knows():
             raise RefusedError(
                 Reason.STALE,
                 "this custodian is new or restored, and does not know what the operators revoked before the upgrade",

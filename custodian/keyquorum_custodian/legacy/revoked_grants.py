@@ -61,7 +61,7 @@ class RevokedGrants:
         rows = self._keystore.select("SELECT owner, grant_id FROM revoked_grants WHERE owner <> ''")
         me, entries = identity.public.fingerprint, ((str(owner), str(each)) for owner, each in rows)
         marks = {"/".join(entry): (revoked_at(*entry, me), revoked(*entry, listed=True)) for entry in entries}
-        undecided = {entry: either for entry, either in marks.items() if not any(map(changes.decided, either))}
+        undecided = {entry: either for entry, either in marks.items() if not any(map(changes.committed, either))}
         # A kept list can be void in the new log.
         new = sorted(entry for entry, either in undecided.items() if not any(map(changes.newest, either)))
         # The coordinator could show an entry in a fork, and enter this list in a history that lacks it.

@@ -17,7 +17,7 @@ class Revoking:
     """Under a roster with an oldest release."""
 
     grants: RevokedGrants
-    withdrawn: CustodianRevocations
+    revocations: CustodianRevocations
     checks: Checks
 
     def require_relayed(self) -> None:
@@ -31,7 +31,7 @@ class Revoking:
         revocation = self.grants.add(envelope, now)
         mark = revoked(revocation.owner, revocation.grant_id, listed=True)
         # A later custodian knows only the revocations in the ledger, so a receipt must not promise more.
-        if not self.checks.control.sources.views().newest.decided(mark):
+        if not self.checks.control.sources.views().newest.committed(mark):
             raise UnavailableError(Reason.LEDGER_UNWITNESSED, "the revocation is stored, but not committed yet")
         return revocation
 
@@ -47,7 +47,7 @@ class Revoking:
         self.checks.own.restored.require_proved()
         self.checks.own.require_current(now)
         # A thief could end the owner's rights with a revoked key.
-        self.withdrawn.require_signer(control.identity(claimed.owner).fingerprint)
+        self.revocations.require_signer(control.identity(claimed.owner).fingerprint)
 
 
 class OlderRevoking(Revoking):

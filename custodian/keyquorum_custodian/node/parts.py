@@ -206,7 +206,7 @@ class CustodianParts:
         self.leases = Leases(store, self.appraisals, self.quarantine)
         has_served = served_before(store, self.roster, config.id)
         self.older_list = OlderList(self.changes, self.bulletins, store, self.restore_state, served_before=has_served)
-        self.withdrawn = CustodianRevocations(
+        self.revocations = CustodianRevocations(
             self.sources, self.bulletins, self.leases, store, self.older_list.require_known
         )
 
@@ -245,7 +245,7 @@ class CustodianParts:
             epochs=self.epochs,
             restored=self.restore_state,
             witness=self.witness,
-            withdrawn=self.withdrawn,
+            revocations=self.revocations,
             requests=self.requests,
             added=self.added_owners,
             quota=Quota(self.config.releases_per_owner_per_hour, store.releases_since(self.started_at - 3600)),
@@ -285,7 +285,7 @@ class CustodianParts:
         self.waiting = waiting = WaitingPeriods(
             self.keystore, self.reader, self.sources, self.steady, self.config.waiting_period, self.gate.require_roster
         )
-        self.vouching = TransferVouching(self.control, self.requests, self.withdrawn.current)
+        self.vouching = TransferVouching(self.control, self.requests, self.revocations.current)
         waiting.to_begin[transfers.KIND] = self.vouching.check_begin
         waiting.to_continue[transfers.KIND] = self.vouching.check_continue
         waiting.to_end[transfers.KIND] = self.vouching.check_end
@@ -296,7 +296,7 @@ class CustodianParts:
         me = self.config.id
         identity = self.identity
         grants = self.revoked_grants
-        self.revoking = self.protocol.revoking(grants, self.withdrawn, self.gate.checks)
+        self.revoking = self.protocol.revoking(grants, self.revocations, self.gate.checks)
         self.changes.offers += [
             lambda: grants.offers(self.changes, me, identity, int(self.clock()), self.older_list.covered),
             lambda: self.older_epochs.offers(me, identity, self.clock),
@@ -331,8 +331,8 @@ class CustodianParts:
         self.data_notices = self.protocol.notices(
             self.keystore,
             of_signers,
-            self.withdrawn,
-            members=TeamMembers(of_signers, self.requests, self.withdrawn.require_signer),
+            self.revocations,
+            members=TeamMembers(of_signers, self.requests, self.revocations.require_signer),
             cluster=self.config.cluster,
             me=self.config.id,
             identity=self.identity,

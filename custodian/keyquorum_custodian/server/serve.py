@@ -283,9 +283,9 @@ class CustodianServer:
     async def _revoke_leases(self) -> None:
         """Revoke the leases that a revocation or quarantine affects. Releases run between two steps."""
         with contextlib.suppress(KeyquorumError):  # each refused release and `status` report the problem
-            self._node.withdrawn.current()
+            self._node.revocations.current()
         try:
-            for _ in self._node.withdrawn.sweep():
+            for _ in self._node.revocations.sweep():
                 await asyncio.sleep(0)
         except KeyquorumError as error:
             self._log.error("leases could not be revoked", **error.as_dict())

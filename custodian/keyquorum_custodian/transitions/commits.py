@@ -104,7 +104,7 @@ class LedgerCommits:
         # A restored custodian has seeds, but has forgotten which rosters were committed.
         return self._restore_state.mark is None or self._changes.stated_size > 0
 
-    def decided(self, read: int, accepted: int) -> int:
+    def count_committed(self, read: int, accepted: int) -> int:
         """Return how many of the ``read`` entries are committed, and propose the decision time."""
         if not self._new_log.accepted:  # check
             return self._changes.committed_size
@@ -157,7 +157,7 @@ class LedgerCommits:
         return RosterLog(
             rosters=self._rosters,
             cosigned_sizes={**self._vouchers.sizes, self._me: read},
-            declaration=lambda roster, custodian: changes.word(roster, custodian).topic,
+            declaration=lambda roster, custodian: changes.commit_declaration(roster, custodian).topic,
             has_change=lambda topic: changes.newest(topic) is not None,
             has_or_retains_change=changes.has,
         )

@@ -30,7 +30,7 @@ class CommitDeclarations:
         if committed is None or newest is None or ROSTER.read(committed) == 1:
             return []
         me = self._identity.public
-        declaration = self._changes.word(committed, me)
+        declaration = self._changes.commit_declaration(committed, me)
         # Each content enters the ledger only once, so it must not come while the ledger's roster lacks these keys.
         if self._changes.has(declaration.topic) or all(custodian.identity != me for custodian in newest.custodians):
             return []

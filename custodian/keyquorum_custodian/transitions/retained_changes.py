@@ -49,7 +49,7 @@ SELECT tag, digest, means, content_sha256 FROM change_topics AS kept JOIN change
 WHERE log = ?1 AND tag NOT IN (?3, ?4) AND tag IN (SELECT tag FROM change_topics WHERE log = ?1 AND leaf_index = ?2)
 AND leaf_index = (SELECT max(leaf_index) FROM change_topics WHERE log = kept.log AND tag = kept.tag)
 """
-_ABSENT_MARKS: Final = """
+_ABSENT_ENTRIES: Final = """
 SELECT tag, digest, means, content_sha256, max(leaf_index)
 FROM change_topics AS kept JOIN changes USING (log, leaf_index)
 WHERE log = ?1 AND tag NOT IN (?3, ?4) AND NOT EXISTS (SELECT 1 FROM change_topics WHERE log = ?2 AND tag = kept.tag)
@@ -89,7 +89,7 @@ def _restricts_list(tag: str, entry: InForce, in_log: InForce) -> bool:
         # These two derived entries revoke grants of release 0.2, which are in no list. Such a grant needs its data
         # set's digest.
         if is_grant_time(entry):
-            return lost.digest == in_log.means
+            return lost.digest == in_log.value
         if tag == owners.replaced(lost.identity, lost.owner, lost.name).tag:
             return True
     return any(tag == owners.ended(present.identity, listed_id).tag for listed_id in present.ids)
@@ -105,13 +105,13 @@ class RetainedChanges:
         self._keystore = keystore
         self._changes = changes
         self._earlier = earlier
-        self._kept: dict[str, list[RetainedChange]] = {}
+        self._retained: dict[str, list[RetainedChange]] = {}
         """The retained changes of each tag, in the order in which they were lost."""
         self._covered: Cache[tuple[str, str, str], bool] = Cache(64)
         self._own: dict[str, bool] = {}
         """Says, by a policy's digest, whether it names this custodian."""
         self._load()
-        changes.kept = partial(self._still_retained, changes)
+        changes.retained = partial(self._still_retained, changes)
         changes.offers.append(self._offers)
         changes.held_back.append(self._in_force)
 
@@ -127,9 +127,9 @@ class RetainedChanges:
         if (earlier := self._earlier) is None:
             return
         # The times also give the order of the successor ledgers.
-        now = max([now, *(retained.since + 1 for changes in self._kept.values() for retained in changes)])
+        now = max([now, *(retained.since + 1 for changes in self._retained.values() for retained in changes)])
         with self._keystore.transaction():
-            for tag, changes in self._kept.items():
+            for tag, changes in self._retained.items():
                 still_retained = self._still_retained(earlier, tag, earlier.committed_size)
                 # Otherwise a superseded change would come back if the new log lacks the change that has superseded it.
                 # But a notice must still stop an erasure that comes later.
@@ -140,10 +140,10 @@ class RetainedChanges:
             # If a change is lost, another one can be valid but set fewer derived entries, like the last declaration for
             # a transfer.
             if lookups:
-                lookups.append((_ABSENT_MARKS, self._changes.log))
+                lookups.append((_ABSENT_ENTRIES, self._changes.log))
             additional = *self._overtaken(earlier), *self._lost_revocations(earlier), *self._lost_policy(earlier)
             for tag, change in additional:
-                self._keystore.change(_KEEP, tag, change.digest, change.means, sha256(change.content).hexdigest(), now)
+                self._keystore.change(_KEEP, tag, change.digest, change.value, sha256(change.content).hexdigest(), now)
             for query, where in lookups:
                 for row in self._keystore.select(query, earlier.log, where, ROSTER.tag, CATALOGUE.tag):
                     self._keystore.change(_KEEP, *row[:4], now)
@@ -192,7 +192,7 @@ class RetainedChanges:
             return
         for tag in {name_of(change.content).topic.tag for _, change in earlier.valid((EPOCH,), 0)}:
             last, present = (log.at(tag, MAX_INTEGER) for log in (earlier, self._changes))
-            if last is not None and present is not None and last.means != ERASED and last.digest != present.digest:
+            if last is not None and present is not None and last.value != ERASED and last.digest != present.digest:
                 yield tag, last
 
     def warnings(self, now: int) -> list[str]:
@@ -201,9 +201,9 @@ class RetainedChanges:
         """
         lost = {
             retained.change.digest
-            for tag, changes in self._kept.items()
+            for tag, changes in self._retained.items()
             for retained in changes
-            if retained.change in self._changes.kept(tag, MAX_INTEGER)
+            if retained.change in self._changes.retained(tag, MAX_INTEGER)
             and (now < retained.since + _UNREPEATABLE_SECONDS or kind_of(retained.change) not in _UNREPEATABLE)
             and not self._is_spent(tag, retained.change, now)
         }
@@ -229,7 +229,7 @@ class RetainedChanges:
             return all(not approval.refusal and approval.not_after <= now for approval in approvals)
         in_log = self._changes.at(own_tag, MAX_INTEGER)
         # The change that has set the derived entry is not repeated yet.
-        if tag == own_tag or in_log is None or self._changes.kept(own_tag, MAX_INTEGER):
+        if tag == own_tag or in_log is None or self._changes.retained(own_tag, MAX_INTEGER):
             return False
         if kind in _LISTS:
             return not _restricts_list(tag, retained, in_log)
@@ -237,18 +237,18 @@ class RetainedChanges:
         # another.
         if tag == waiting.topic(retained.digest).tag:
             return self._changes.index_of(retained.digest) is None
-        return retained.means == COMPLETED
+        return retained.value == COMPLETED
 
     def _load(self) -> None:
-        self._kept = {}
+        self._retained = {}
         for tag, digest, means, content, since in self._keystore.select("SELECT * FROM kept_changes ORDER BY since"):
             change = InForce(str(digest), str(means), 0, partial(self._changes.content, str(content)))
-            self._kept.setdefault(str(tag), []).append(RetainedChange(str(tag), change, number(since)))
-        self._changes.lost_depth = max(map(len, self._kept.values()), default=0)
+            self._retained.setdefault(str(tag), []).append(RetainedChange(str(tag), change, number(since)))
+        self._changes.lost_depth = max(map(len, self._retained.values()), default=0)
 
     def _still_retained(self, log: LedgerChanges, tag: str, size: int) -> list[InForce]:
         changes = []
-        for retained in self._kept.get(tag, ()):
+        for retained in self._retained.get(tag, ()):
             in_log = self._rival(log, tag, size, retained.change)
             if in_log is None or not self._is_superseded(retained, in_log, log):
                 changes.append(retained.change)
@@ -275,14 +275,16 @@ class RetainedChanges:
         their topic.
         """
         # A restriction is reported as in force before it is committed.
-        places = ((tag, size) for tag in self._kept for size in (self._changes.committed_size, MAX_INTEGER))
+        places = ((tag, size) for tag in self._retained for size in (self._changes.committed_size, MAX_INTEGER))
         rivals = (
-            self._rival(self._changes, *place, retained) for place in places for retained in self._changes.kept(*place)
+            self._rival(self._changes, *place, retained)
+            for place in places
+            for retained in self._changes.retained(*place)
         )
         return sorted({rival.digest for rival in rivals if rival is not None})
 
     def _offers(self) -> list[bytes]:
-        if self._earlier is None or not self._kept:
+        if self._earlier is None or not self._retained:
             return []
         query = "SELECT 1 FROM changes WHERE log = ? AND content_sha256 = (SELECT content_sha256 FROM changes WHERE"
         query += " log = ? AND leaf_index = ?)"

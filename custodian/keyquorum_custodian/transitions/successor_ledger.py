@@ -36,7 +36,7 @@ WHERE log <> ? AND coalesce(accepted, 1) > 0 ORDER BY 2 DESC, accepted_at DESC L
 _COSIGNED: Final = """
 SELECT note FROM ledgers LEFT JOIN accepted_logs USING (log) WHERE log <> ? AND coalesce(accepted, 1) > 0
 """
-_DECIDED: Final = """
+_COMMITTED: Final = """
 SELECT log, decided FROM ledger_reading JOIN accepted_logs USING (log)
 WHERE log <> ? AND accepted > 0 ORDER BY accepted DESC
 """
@@ -79,7 +79,7 @@ class SuccessorLedger:
         for (committed,) in keystore.select("SELECT decided FROM ledger_reading WHERE log = ?", log):
             if self.earlier is not None:
                 self.earlier.committed_size = number(committed)
-        self._kept = RetainedChanges(keystore, changes, self.earlier)
+        self._retained = RetainedChanges(keystore, changes, self.earlier)
         self.accepted = number(own_rank) > number(earlier_rank)
         self._was_left = 0 < number(own_rank) < number(earlier_rank)
         if not self.accepted and not self._must_compare():
@@ -92,7 +92,7 @@ class SuccessorLedger:
 
     def earlier_roster(self) -> InForce | None:
         """Return the last roster that was committed before this log. A log in between may have committed none."""
-        for log, committed in self._keystore.select(_DECIDED, self._changes.log):
+        for log, committed in self._keystore.select(_COMMITTED, self._changes.log):
             earlier = LedgerChanges(self._keystore, str(log), self._changes.cluster_id)
             if (roster := earlier.at(ROSTER.tag, number(committed))) is not None:
                 return roster
@@ -124,7 +124,7 @@ class SuccessorLedger:
         earlier = self.earlier
         checkpoint = self._store.newest(earlier.log)
         accepted = None if checkpoint is None else (checkpoint.size, checkpoint.root)
-        missing = {digest: name_of(earlier.content(digest)).topic for _, digest in self._kept.lost()}
+        missing = {digest: name_of(earlier.content(digest)).topic for _, digest in self._retained.lost()}
         start = rules.how_the_start_differs(blob(first), earlier.log, accepted)
         self._problems = start + rules.how_the_changes_differ(
             missing, has_same_order=self._changes.knows(earlier.history)
@@ -162,9 +162,9 @@ class SuccessorLedger:
 
     def warnings(self) -> list[str]:
         if self.accepted:
-            return self._kept.warnings(int(self._clock()))
+            return self._retained.warnings(int(self._clock()))
         if not self._problems:
-            return [NOT_READ, *self._kept.warnings(int(self._clock()))]
+            return [NOT_READ, *self._retained.warnings(int(self._clock()))]
         if self._problems[0] in (rules.LACKS_COMMITTED, rules.OLD_ORIGIN):
             return [f"{REFUSED}: {self._problems[0]}. {_CONTINUE_AGAIN}"]
         return [
@@ -180,7 +180,7 @@ class SuccessorLedger:
             why = f"the operator approved a new ledger although {self._problems[0]}"
             self._store.keep_evidence(FORK, evidence, old_checkpoint.note, new_checkpoint.note, now, why)
         self._forget_unverified(earlier)
-        self._kept.keep(now)
+        self._retained.keep(now)
         with self._keystore.transaction():
             self._keystore.change(_ACCEPT, self._changes.log)
         self._requests.withdraw()

@@ -178,7 +178,7 @@ class Bulletins:
         """The digests of all accepted documents, waiting and decided ones. They change when any document does."""
         kinds = [slot.versions for slot in self._slots.values()]
         waiting = (" ".join(each.digest for each in kind.upcoming) for kind in kinds)
-        decided = (f"{kind.decided} {kind.replaced}" for kind in kinds)
+        decided = (f"{kind.committed_digest} {kind.replaced}" for kind in kinds)
         return (*map(self.digest, self._slots), *waiting, *decided)
 
     # -- accepting -------------------------------------------------------------------------------------------------

@@ -105,7 +105,7 @@ class DataNotices:
         self,
         keystore: Keystore,
         control: NameControl,
-        withdrawn: _Withdrawn,
+        revocations: _Withdrawn,
         *,
         members: TeamMembers,
         cluster: str,
@@ -115,7 +115,7 @@ class DataNotices:
     ) -> None:
         self._keystore = keystore
         self._control = control
-        self._withdrawn = withdrawn
+        self._withdrawn = revocations
         self._members = members
         self._cluster = cluster
         self._me = me

@@ -97,20 +97,20 @@ class LedgerDocuments:
             replaced: list[Accepted[Revocations]] = []
             if each.kind is REVOCATIONS and not changes.stated_size and not changes.has_earlier_commits():
                 # A half-read continuation serves no one. Its lists would end leases for entries that are lifted since.
-                newest = [*changes.kept(topic.tag, 0)]
+                newest = [*changes.retained(topic.tag, 0)]
             elif each.kind is REVOCATIONS:
                 # A revocation is reported as in force before its decision. A lift in a fork must not end it.
                 replaced = self._replaced_revocations()
-            decided = self._back_to_usable(each, changes.decided(topic))
+            decided = self._back_to_usable(each, changes.committed(topic))
             # An undecided lift must not end a decided restriction that this custodian cannot accept.
             restricting = {change.digest: change for change in (*newest, *decided) if change is not None}
             self._expect(each, restricting, cast("Sequence[Accepted[object]]", replaced))
             versions = self._bulletins.known(each.kind)
-            versions.decided = decided[-1].digest if decided else ""
+            versions.committed_digest = decided[-1].digest if decided else ""
             if each.kind.name == POLICY_KIND and decided:
                 versions.replaced = topic.read(decided[-1]) if self._is_left(decided[-1]) else 0
         for each in self._followed:
-            self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))
+            self._accept(each, self._own(each, changes.committed(Topic(each.kind.name))))
             with suppress(KeyquorumError, OSError):  # it is tried again, and `status` says that the change waits
                 self._show(each)
         self._compared = self._ledger_state()
@@ -151,7 +151,7 @@ class LedgerDocuments:
     def _ledger_state(self) -> object:
         """Differs after a document or a roster was read, decided or kept. Most changes are about other things."""
         changes, decided = self._changes, self._changes.committed_size
-        kept = [changes.kept(tag, size) for tag in self._tags for size in (0, decided)]
+        kept = [changes.retained(tag, size) for tag in self._tags for size in (0, decided)]
         return changes.last_entry(self._tags, MAX_INTEGER), changes.last_entry(self._tags, changes.stated_size), kept
 
     def _ledger_moved(self) -> None:
@@ -215,7 +215,7 @@ class LedgerDocuments:
         """The changes before this leaf with at least this version. The highest is first, and of these the earliest."""
         topic = document_topic(kind)
         found: list[InForce] = []
-        count = sum(number(each) >= version for each in self._changes.meanings(topic, index))
+        count = sum(number(each) >= version for each in self._changes.values_of(topic, index))
         while len(found) < count and (earlier := self._changes.at(topic.tag, index)) is not None:
             if topic.read(earlier) >= version:
                 found.append(earlier)
@@ -226,7 +226,7 @@ class LedgerDocuments:
         """The usable decided changes with a version between these two, the earliest first."""
         topic = document_topic(kind.name)
         digests: list[str] = []
-        change = self._changes.decided(topic)
+        change = self._changes.committed(topic)
         while change is not None:
             if low < topic.read(change) < high:
                 digests.append(change.digest)

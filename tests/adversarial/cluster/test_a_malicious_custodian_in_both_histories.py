@@ -67,7 +67,7 @@ def test_a_name_of_a_fork_comes_with_a_warning(own, monkeypatch, caplog, command
     if command == "removed":
         with pytest.raises(KeyquorumError, match="was removed"):
             run(require_meant(session, header))
-        assert held.means == header.digest
+        assert held.value == header.digest
     elif command == "show":
         with pytest.raises(KeyquorumError, match="has left out this push"):
             run(require_meant(session, header))
@@ -106,9 +106,9 @@ def test_the_console_warns_of_a_refusal_in_a_fork(own, caplog):
     assert "may never take effect" in page
     assert "Refuse again" in page
     topic = decision(opened.digest, me.identity.public.fingerprint)
-    assert committee.nodes["ch-1"].changes.newest(topic).means == "approved"
+    assert committee.nodes["ch-1"].changes.newest(topic).value == "approved"
     vouch(committee, keys=["w1"])  # control: now the refusal is decided
-    assert committee.nodes[committee.ids[1]].changes.decided(topic).means.startswith("refused")
+    assert committee.nodes[committee.ids[1]].changes.committed(topic).value.startswith("refused")
     assert "may never" not in run(_view("approvals", pages.listing).endpoint(None)).body.decode()
 
 

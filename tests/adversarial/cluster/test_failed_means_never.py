@@ -34,7 +34,7 @@ def test_a_decided_rotation(five, monkeypatch, lie):
         certificate = Make.rotate(five, "key-1", present=others, epoch=epoch).confirm().certificate
         enter(five, certificate, names=others, cosigners=others)
     made, denial = peek_certificate(certificate), {"applied": (), "decided": ()}
-    assert ask(five, [topic]).decided(topic).digest == made.digest
+    assert ask(five, [topic]).committed(topic).digest == made.digest
     edits = {others[0]: denial, others[1]: {}, others[2]: {}}
     if lie == "an honest custodian is behind":
         denial["topics"] = five.nodes[behind].changes.states_of([topic.tag])

@@ -54,7 +54,7 @@ def test_a_stale_quorum_cannot_say_that_there_is_no_such_delegate(coordinator):
     fork, value = committee.ledger.fork(committee.ledger.size), Delegations(**coordinator.who, delegations=(BOB,))
     fork.enter(owners_change(committee, committee.owner.identity, value))
     show(committee, [ahead], log=fork)
-    assert committee.nodes[ahead].changes.decided(value.topic) is not None
+    assert committee.nodes[ahead].changes.committed(value.topic) is not None
     coordinator.names = stale
     refused(Reason.NO_QUORUM, lambda: asyncio.run(coordinator.listing().end_delegation("bob")))
 

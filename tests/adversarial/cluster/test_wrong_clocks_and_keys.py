@@ -73,7 +73,7 @@ def test_no_predecessor_with_a_later_date_ends_a_kept_oldest_epoch(committee, ah
     value = CipherValue(**k.who, key_id="key-1", name="secrets", oldest=3)
     enter(c, owners_change(c, c.owner.identity, value))
     continue_with(c, before)
-    found = {max(e.means for e in n.changes.restricting(value.topic)) for n in c.nodes.values()}
+    found = {max(e.value for e in n.changes.restricting(value.topic)) for n in c.nodes.values()}
     assert found == {"3"}
 
 

@@ -262,7 +262,7 @@ def test_a_packed_job_cannot_claim_another_classification_than_its_sealed_key(sc
 def test_a_grant_ends_when_the_datas_owner_is_revoked(scene, monkeypatch):
     entry = {"target": "owner", "subject": scene.hospital.identity.public.fingerprint, "reason": "left", "at": 1}
     bulletin = Bulletin(scene.committee.cluster, REVOCATIONS.name, 1, 1, 2, {"revoked": [entry], "lifted": []})
-    monkeypatch.setattr(scene.node.withdrawn, "current", lambda: Revocations.read(bulletin))
+    monkeypatch.setattr(scene.node.revocations, "current", lambda: Revocations.read(bulletin))
     scene.refuses(scene.request(), "REVOKED")
 
 

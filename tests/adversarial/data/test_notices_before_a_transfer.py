@@ -32,7 +32,7 @@ def test_revoked_key_just_before_its_recovery(s, how, together):
     listed = revoking(c, key)
     if how == "hand":
         for node in c.nodes.values():
-            at_once(node.withdrawn.accept(listed))
+            at_once(node.revocations.accept(listed))
     elif how == "lost":
         before = list(c.ledger.contents)
         r.undecided(c, listed)
@@ -42,7 +42,7 @@ def test_revoked_key_just_before_its_recovery(s, how, together):
     s.passes(10)
     for node in c.nodes.values() if how != "removed" else ():
         with pytest.raises(KeyquorumError, match="revoked"):
-            node.withdrawn.current().require_standing("owner", key.public.fingerprint)
+            node.revocations.current().require_standing("owner", key.public.fingerprint)
     s.announce(by_operators=True)
     if how == "removed":
         s.remove("hospital")
@@ -90,7 +90,7 @@ def test_waiting_release_of_a_revoked_key(s, known, together):
     s.admit("hospital", identity=key)
     listed = revoking(c, key)
     for node in c.nodes.values():
-        at_once(node.withdrawn.accept(listed))
+        at_once(node.revocations.accept(listed))
     s.passes(10)
     enter(c, notice(c, key, "hospital", "deregister", slots))
     s.passes(PERIOD)

@@ -69,12 +69,12 @@ def test_revoked_key_releases_nothing(c, tmp_path, who, change, how):
         continue_with(c, before)
     else:
         for node in c.nodes.values():
-            at_once(node.withdrawn.accept(listed))
+            at_once(node.revocations.accept(listed))
     c.clock.now += 3 * DAY
     show(c)
     for node in c.nodes.values():
         with pytest.raises(KeyquorumError, match="revoked"):
-            node.withdrawn.current().require_standing("owner", key.public.fingerprint)
+            node.revocations.current().require_standing("owner", key.public.fingerprint)
     release = says(change)
     for group in [[release, listed]] if how.endswith("together") else [[release], [listed]]:
         enter(c, *group)
@@ -90,7 +90,7 @@ def test_revoked_owner_that_registered_while_unknown(c, tmp_path, together):
     listed = revoking(c, key)
     for name, node in c.nodes.items():
         add_owner(c.directory(name) / "owners", (tmp_path / "dora.pub.json").read_bytes())
-        at_once(node.withdrawn.accept(listed))
+        at_once(node.revocations.accept(listed))
     c.clock.now += 600
     release = notice(c, key, "dora", "deregister")
     for group in [[release, listed]] if together else [[release], [listed]]:

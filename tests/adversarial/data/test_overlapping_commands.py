@@ -95,7 +95,7 @@ async def test_two_pushes_of_an_heir_do_not_both_succeed_without_a_name(monkeypa
 
     def meanings():
         return {
-            cluster.newest(Topic(DataSetValue.KIND, "hospital/cohort", model.public(each))).means
+            cluster.newest(Topic(DataSetValue.KIND, "hospital/cohort", model.public(each))).value
             for each in ("giver", "bob")
         }
 

@@ -136,7 +136,7 @@ def test_failure_at_each_write(s, at, restart, monkeypatch):
         c.open("ch-1", shown=False)
     show(c)
     assert t.serving(c) == set(c.ids)
-    assert c.nodes["ch-1"].withdrawn.current().find("owner", s.bob.identity.public.fingerprint)
+    assert c.nodes["ch-1"].revocations.current().find("owner", s.bob.identity.public.fingerprint)
     assert dependents(c.nodes["ch-1"].keystore) == dependents(c.nodes[c.ids[1]].keystore)
 
 

@@ -155,7 +155,7 @@ async def test_an_heir_removes_a_name_that_is_also_used_for_another_owner(owners
         listing = await DataSetChanges.of(client._session)
         await listing.remove(SimpleNamespace(description=about, digest="a" * 64), by_name=True)
         stated = (await client._session.changes("owner").read([inherited.topic, other.topic])).statements
-        assert [stated.newest(each.topic).means for each in (inherited, other)] == ["", "b" * 64]
+        assert [stated.newest(each.topic).value for each in (inherited, other)] == ["", "b" * 64]
         await fails(Reason.DIGEST, listing._newest(other))  # the coordinator sends only the lists of dora
 
 

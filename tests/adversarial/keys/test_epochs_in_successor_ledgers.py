@@ -58,7 +58,7 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     committee.ledger.enter(make.confirm().certificate)
     vouch(committee)
     topic = key_topic("key-1")
-    assert ask(committee, [topic]).decided(topic).digest == peek_certificate(make.certificate).digest
+    assert ask(committee, [topic]).committed(topic).digest == peek_certificate(make.certificate).digest
     assert {epochs(committee, name)[-1] for name in committee.ids} == {(3, "active")}
 
     back = dataclasses.replace(make.plan, epoch=4, ceremony_id="cd" * 16)
@@ -118,7 +118,7 @@ def test_a_custodian_takes_its_consent_back_again_if_its_kept_cancellation_is_no
     enter_offers(committee, "ch-1")
     vouch(committee)
     node = committee.nodes["ch-1"]
-    assert node.changes.decided(consent_topic(destroy.id)).means == "cancelled"
+    assert node.changes.committed(consent_topic(destroy.id)).value == "cancelled"
     assert node.consents.offers() == []
 
 

@@ -218,7 +218,7 @@ def test_no_undecided_lower_oldest_epoch_applies_in_an_undecided_continuation(tm
     only_a_quorum_cosigns(c)
     gate.refused(c.nodes["ch-1"], slots.logged(c, slots.slot_request(c, new_data=False)), "slots", Reason.EPOCH)
     topic = name_of(change).topic
-    assert ask(c, [topic]).decided(topic).means == "2"
+    assert ask(c, [topic]).committed(topic).value == "2"
     c.close()
 
 

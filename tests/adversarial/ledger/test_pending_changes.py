@@ -35,11 +35,11 @@ def test_many_lifts_need_memory_for_each_entry_only_once(cluster):
         lifted.append(subject)
         for body in (revoking, cluster.body_revoking(*standing, lifted=lifted)):
             cluster.enter(change := cluster.change("revocations", body, after=change), decided=False)
-    assert len(cluster.node.withdrawn.current().revoked) == 60
+    assert len(cluster.node.revocations.current().revoked) == 60
     held = [each.value for each in cluster.node.bulletins.known(REVOCATIONS).upcoming]
     assert sum(len(each.revoked) + len(each.lifted) for each in held) <= 2 * 60
     cluster.decide()
-    assert len(cluster.node.withdrawn.current().revoked) == 50
+    assert len(cluster.node.revocations.current().revoked) == 50
 
 
 @pytest.mark.sampled(1)
@@ -55,8 +55,8 @@ def test_a_half_read_continuation_ends_no_lease_for_a_lifted_entry(cluster, stop
     cluster.enter(later := cluster.policy("medical"))
 
     def ended(node):
-        node.withdrawn.current()
-        list(node.withdrawn.sweep())
+        node.revocations.current()
+        list(node.revocations.sweep())
         return any(why for (why,) in node.keystore.select("SELECT revoked FROM leases"))
 
     assert not ended(cluster.node)

@@ -35,7 +35,7 @@ def test_a_kept_certificate_hides_no_cancellation(five):
     five.ledger.enter(test_epochs_in_the_ledger.cancellation(five, make.id))
     continue_with(five, five.ledger.contents)
     outcomes = five.nodes[CUT_OFF].changes.restricting(ceremony_topic(make.id))
-    assert [each.means for each in outcomes] == [CANCELLED, COMPLETED]
+    assert [each.value for each in outcomes] == [CANCELLED, COMPLETED]
     with pytest.raises(StateError, match="cancelled first"):
         Make(five, replace(five.plan("key-2"), ceremony_id=make.id)).propose_one(CUT_OFF)
 
@@ -73,7 +73,7 @@ def test_a_change_still_restricts_and_warns_after_a_second_continuation(c):
     enter_offers(c, *c.ids)
     vouch(c)
     node = c.nodes[HONEST]
-    assert [each.means for each in node.changes.restricting(name_of(change).topic)] == ["2"]
+    assert [each.value for each in node.changes.restricting(name_of(change).topic)] == ["2"]
     assert any("new ledger lacks" in each for each in node.ledger_warnings())
 
 
@@ -92,7 +92,7 @@ def test_a_kept_transfer_passes_on_no_data_and_no_keys(scene):
     refused(
         Reason.LEDGER_UNWITNESSED,
         control.require,
-        lambda names: names.require_owner("hospital", giver, scene.node.withdrawn.current()),
+        lambda names: names.require_owner("hospital", giver, scene.node.revocations.current()),
     )
     assert scene.asks(scene.heir, scene.header) is Reason.LEDGER_UNWITNESSED
 

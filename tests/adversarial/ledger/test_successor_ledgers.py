@@ -160,7 +160,7 @@ def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_appro
     committee.clock.now += 10
     withhold_decisions(committee)
     change = revoke(committee)
-    running_hash = committee.nodes["ch-1"].changes.newest(cleared(owner, "alice", "api")).means
+    running_hash = committee.nodes["ch-1"].changes.newest(cleared(owner, "alice", "api")).value
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
     assert set(vouch(committee)) == set(committee.ids)
     for node in committee.nodes.values():
@@ -171,8 +171,8 @@ def test_a_continuation_that_drops_a_revocation_does_not_undo_it_even_with_appro
     committee.open_all()
     node = committee.nodes["ch-1"]
     assert node.changes.has(ended(owner, GRANT))
-    assert node.changes.restricting(cleared(owner, "alice", "api"))[-1].means == running_hash
-    assert node.changes.decided(ended(owner, GRANT)) is None
+    assert node.changes.restricting(cleared(owner, "alice", "api"))[-1].value == running_hash
+    assert node.changes.committed(ended(owner, GRANT)) is None
     enter_offers(committee, "ch-1")
     vouch(committee)
     assert knowing_decided(committee, change) == set(committee.ids)
@@ -254,7 +254,7 @@ def test_statements_name_a_value_that_was_left_out(committee):
         assert "keeps only the changes that it has read" in shown
     vouch(committee)
     statements = ask(committee, [value.topic])
-    assert (statements.newest(value.topic).means, statements.latest(value.topic).means) == ("2", "3")
+    assert (statements.newest(value.topic).value, statements.latest(value.topic).value) == ("2", "3")
     assert statements.is_left_out(value.topic)
 
 
@@ -283,7 +283,7 @@ def test_a_second_continuation_does_not_exchange_a_kept_value_for_the_one_before
     value = raise_the_oldest_epoch_twice(committee)
     for decided in (False, True):
         leave_out_last_change(committee, decided=decided)
-        assert ask(committee, [value.topic]).latest(value.topic).means == "3"
+        assert ask(committee, [value.topic]).latest(value.topic).value == "3"
 
 
 def test_a_second_continuation_does_not_bring_back_a_kept_value_that_its_signer_has_replaced(committee):
@@ -295,9 +295,9 @@ def test_a_second_continuation_does_not_bring_back_a_kept_value_that_its_signer_
     vouch(committee)
     continue_log(committee, last(committee.ledger), committee.ledger.contents)
     assert not vouch(committee, ["ch-1"])
-    assert [each.means for each in committee.nodes["ch-1"].changes.restricting(value.topic)] == ["1"]
+    assert [each.value for each in committee.nodes["ch-1"].changes.restricting(value.topic)] == ["1"]
     vouch(committee)
-    assert ask(committee, [value.topic]).latest(value.topic).means == "1"
+    assert ask(committee, [value.topic]).latest(value.topic).value == "1"
 
 
 def signs(committee, value):
@@ -394,7 +394,7 @@ def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(commit
     committee.ledger.enter(revocations(committee, other))
     vouch(committee)
     for node in committee.nodes.values():
-        assert node.withdrawn.current().revoked.keys() == {("job", lost), ("job", other)}
+        assert node.revocations.current().revoked.keys() == {("job", lost), ("job", other)}
 
 
 @pytest.mark.quick
@@ -573,4 +573,4 @@ def test_a_lost_appointment_with_a_lower_version_still_replaces_its_predecessor(
         digest = made.digest
     vouch(committee)
     leave_out_last_change(committee)
-    assert appointment_in(committee.nodes["ch-1"].sources.views()).means == "4"
+    assert appointment_in(committee.nodes["ch-1"].sources.views()).value == "4"

@@ -177,4 +177,4 @@ def test_a_restored_custodian_takes_no_change_that_is_not_valid_in_the_ledger(cl
     vouch(committee)
     assert "ch-1" in serving(committee)
     assert node.bulletins.get(REVOCATIONS).value.find("owner", stolen) is not None
-    assert node.withdrawn.current().find("owner", stolen) is not None  # the ledger lacks the list in its backup
+    assert node.revocations.current().find("owner", stolen) is not None  # the ledger lacks the list in its backup

@@ -234,7 +234,7 @@ def test_an_urgent_list_that_was_made_from_an_old_one_hides_no_entry_of_the_ledg
     owner = cluster.committee.owner.identity.public.fingerprint
     cluster.enter(cluster.change("revocations", cluster.body_revoking("a" * 64, owner)), decided=False)
     cluster.node.bulletins.accept(cluster.change("revocations", cluster.body_revoking("a" * 64, "b" * 64)))
-    assert {subject for _, subject in cluster.node.withdrawn.current().revoked} == {"a" * 64, "b" * 64, owner}
+    assert {subject for _, subject in cluster.node.revocations.current().revoked} == {"a" * 64, "b" * 64, owner}
 
 
 def test_a_lift_in_a_refused_list_does_not_undo_a_revocation_in_force():
@@ -303,6 +303,7 @@ async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cl
     held = await revocations.hand_over(connection, profile, cluster.change("revocations", body, after=last), before)
     assert held.is_confirmed == (case == "an old lift")
     is_applied = [
-        node.withdrawn.current().revoked.keys() == held.revocations.revoked.keys() for node in committee.nodes.values()
+        node.revocations.current().revoked.keys() == held.revocations.revoked.keys()
+        for node in committee.nodes.values()
     ]
     assert all(is_applied) == (case in ("an old lift", "a lift by hand", "no earlier list"))

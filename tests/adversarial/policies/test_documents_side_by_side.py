@@ -551,7 +551,7 @@ def test_the_first_revocation_of_a_new_cluster_takes_no_entry_from_a_pilot(scene
     how = {"lift": False, "now": now, "expires_at": now + DAY, "signers": signers, "lineage": held.lineage}
     scene.enter(revocations.successor(held.document, first.cluster, entry, **how)[1])
     with scene.custodian("ch-1") as node:
-        assert set(node.withdrawn.current().revoked) == {entry.name}
+        assert set(node.revocations.current().revoked) == {entry.name}
 
 
 def test_one_operator_cannot_use_up_the_versions_with_a_file():

@@ -73,7 +73,7 @@ def apply(scene, monkeypatch):
 def list_in_use(scene, void):
     scene.deliver("ch-1")
     with scene.custodian("ch-1") as node:
-        found = node.withdrawn.current()
+        found = node.revocations.current()
     check_follows(Revocations.read(void), found)  # as the coordinator does
     assert found.version == void.version + 1
     return found

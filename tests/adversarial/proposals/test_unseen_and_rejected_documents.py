@@ -84,8 +84,8 @@ def test_revoke_signs_a_void_lists_entries_only_after_a_yes(scene, monkeypatch, 
     scene.inbox("olga").sign(made.digest)
     scene.deliver("ch-1")
     with scene.custodian("ch-1") as node:
-        assert node.withdrawn.current().find("job", JOB)
-        assert bool(node.withdrawn.current().find("owner", ALICE)) == answers[0]
+        assert node.revocations.current().find("job", JOB)
+        assert bool(node.revocations.current().find("owner", ALICE)) == answers[0]
 
 
 def test_revoke_follows_a_list_of_others_that_is_about_to_enter(scene, monkeypatch):

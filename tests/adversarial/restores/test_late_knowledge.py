@@ -98,4 +98,4 @@ def test_an_undecided_lift_that_comes_with_testimonies_frees_no_owner(tmp_path):
         vouch(c, [ME], keys=c.ids[2:])
         assert scene.node.changes.committed_size <= decided
         assert ME in serving(c)
-        assert scene.node.withdrawn.current().find("owner", stolen) is not None
+        assert scene.node.revocations.current().find("owner", stolen) is not None

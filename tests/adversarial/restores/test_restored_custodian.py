@@ -241,7 +241,7 @@ def test_an_old_checkpoint_does_not_bring_it_forward_and_a_fork_is_an_alarm(comm
 def test_newer_documents_are_named_and_count_only_from_the_ledger(committee: Committee) -> None:
     node = brought_back(committee)
     newer = operators_change(committee, REVOCATIONS.name, {"lifted": [], "revoked": []})
-    at_once(committee.nodes["fr-1"].withdrawn.accept(newer))
+    at_once(committee.nodes["fr-1"].revocations.accept(newer))
     nonce, _ = node.restoration.challenge()
     said = all_say(committee, ME, nonce)
     error = refused(lambda: node.restoration.vouch(nonce, said), Reason.RESTORED, "fr-1 knows a newer revocations")

@@ -71,7 +71,7 @@ def test_a_corrected_date_does_not_let_an_earlier_lift_end_a_revocation(scene, l
         last, envelope = following(last, subject, now, **signed)
         scene.enter(envelope)
     with scene.custodian("ch-1") as node:
-        assert {subject for _, subject in node.withdrawn.current().revoked} == {THIEF, "b" * 64, "c" * 64}
+        assert {subject for _, subject in node.revocations.current().revoked} == {THIEF, "b" * 64, "c" * 64}
 
 
 @pytest.mark.quick

@@ -102,6 +102,6 @@ def test_a_lift_counts_for_the_notices_that_are_decided_with_it(cluster):
     cluster.enter(first := cluster.change("revocations", cluster.body_revoking(OLD, owner)), decided=False)
     cluster.enter(cluster.change("revocations", cluster.body_revoking(OLD, lifted=[owner]), after=first), decided=False)
     place = [type(each) for each in node.changes.listeners].index(LedgerEffects)
-    node.changes.listeners.insert(place, lambda: seen.append(node.withdrawn.current().find("owner", owner)))
+    node.changes.listeners.insert(place, lambda: seen.append(node.revocations.current().find("owner", owner)))
     cluster.decide()
     assert seen[-1] is None

@@ -148,7 +148,9 @@ def test_a_grown_committee_has_one_history_when_the_attacker_moves(three):
     vouch(three, ["ch-1", "se-1", *new], ["w1"])
     enter_offers(three, "ch-1")
     changes, liar = three.nodes["se-1"].changes, three.nodes["se-1"].keystore.identity()
-    three.ledger.enter(changes.word(changes.newest(ROSTER), liar.public).sign(liar, three.roster, three.clock()))
+    three.ledger.enter(
+        changes.commit_declaration(changes.newest(ROSTER), liar.public).sign(liar, three.roster, three.clock())
+    )
     vouch(three, ["ch-1", *new], ["w1", "se-1"])
     next_roster(three, witnesses=witnesses, remove="se-1")
     change = withdrawal(three)

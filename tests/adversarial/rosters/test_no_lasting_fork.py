@@ -104,7 +104,7 @@ def test_a_statement_forgets_no_decided_change_while_a_continuation_waits(five):
     named, four = name_of(change), five.ids[:4]
     vouch(five, four)
     assert not knowing_decided(five, five.roster_envelope)
-    assert ask(five, [named.topic], names=four).decided(named.topic).digest == named.digest
+    assert ask(five, [named.topic], names=four).committed(named.topic).digest == named.digest
 
 
 @pytest.mark.quick

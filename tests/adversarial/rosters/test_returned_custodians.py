@@ -58,7 +58,7 @@ def renew_after_theft(committee, fork, keys, *, handover=False):
     vouch(committee, others(committee), [*keys, DECEIVED])
     if handover:
         changes, stolen = committee.nodes["jp-1"].changes, committee.nodes[DECEIVED].keystore.identity()
-        word = changes.word(changes.newest(ROSTER), stolen.public)
+        word = changes.commit_declaration(changes.newest(ROSTER), stolen.public)
         committee.ledger.enter(word.sign(stolen, committee.roster, committee.clock()))
     made = prepared(committee, DECEIVED)
     committee.close()

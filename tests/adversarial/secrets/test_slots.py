@@ -243,7 +243,7 @@ def test_a_date_in_the_future_cannot_make_a_released_epoch_look_kept(three, ledg
     mark = kept(owner.identity.public, owner.name, "key-1", 1, slots_file(owner.name, "secrets"))
 
     def looks_kept():
-        return three.nodes["ch-1"].changes.decided(mark).means.endswith(f"/{REGISTER}")
+        return three.nodes["ch-1"].changes.committed(mark).value.endswith(f"/{REGISTER}")
 
     enter(three, notice(three, REGISTER))
     three.ledger.enter(notice(three, REGISTER, ahead=999 * DAY), at=int(three.clock()) + ledger_ahead)

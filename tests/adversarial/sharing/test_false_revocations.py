@@ -41,7 +41,7 @@ def test_one_custodians_list_ends_no_grant(scene):
     grant = old.listed(scene)
     enter(committee, lying_list(committee, committee.ids[2], f"hospital/{Grant.peek(grant).id}"))
     node = committee.nodes[old.ME]
-    assert node.changes.decided(revoked("hospital", Grant.peek(grant).id))
+    assert node.changes.committed(revoked("hospital", Grant.peek(grant).id))
     assert node.gate.release(scene.request(grant=grant)).custodian == old.ME
 
 

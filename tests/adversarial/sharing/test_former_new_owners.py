@@ -192,7 +192,7 @@ def test_a_thief_of_the_heirs_key_brings_back_no_withdrawn_service(scene):
     enter(committee, owners_change(committee, alice.identity, Withdrawal(**who, service="model")))
     assert runs() is Reason.REVOKED
     scene.transfer(alice, name="alice")
-    after = scene.node.changes.newest(value.cleared).means
+    after = scene.node.changes.newest(value.cleared).value
     enter(committee, heirs_change(scene, scene.bob, replace(value, after=after)))
     enter(committee, scene.revocation(scene.bob))
     scene.transfer(scene.bob, carol, name="bob", by_operators=True)

@@ -52,11 +52,11 @@ class Stating:
         return self
 
     def newest(self, mark):
-        return SimpleNamespace(means=self.marks.get(mark, ""), digest=self.marks.get(mark, ""))
+        return SimpleNamespace(value=self.marks.get(mark, ""), digest=self.marks.get(mark, ""))
 
     latest = newest
 
-    def decided(self, mark):
+    def committed(self, mark):
         return self.newest(mark if self.is_committed else None)
 
     def agreed(self, what, value):

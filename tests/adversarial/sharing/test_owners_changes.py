@@ -201,11 +201,11 @@ def test_a_name_is_read_from_a_current_quorum_that_knows_what_the_caller_saw(sce
     yesterday = scene.snapshot(tmp_path / "yesterday")
     enter(committee, scene.listing(digest="cd" * 32))
     seen = ask(committee, [topic])
-    assert seen.newest(topic).means == "cd" * 32
+    assert seen.newest(topic).value == "cd" * 32
     scene.reset(yesterday)
     refused(Reason.NO_QUORUM, ask(committee, [topic], names=[scene.first, scene.second]).newest, topic)
     later = ask(committee, [topic], history=seen.agreed("history", lambda each: each.history))
-    assert (list(later.problems), later.newest(topic).means) == (["ch-1"], "cd" * 32)
+    assert (list(later.problems), later.newest(topic).value) == (["ch-1"], "cd" * 32)
     committee.clock.now += scene.node.config.max_decision_age + 1
     with pytest.raises(KeyquorumError, match="no quorum"):
         ask(committee, [topic]).newest(topic)

@@ -58,5 +58,5 @@ def test_kept_words_take_no_name_from_a_later_owners_heir(made):
     made.generate("key-3")
     made.transfer(new, name="dora")
     enter(made.committee, *words)
-    assert made.node.changes.newest(waiting.topic(digest)).means == waiting.CANCELLED
+    assert made.node.changes.newest(waiting.topic(digest)).value == waiting.CANCELLED
     assert made.asks(replace(made.bob, name="dora"), key_id="key-3") == "ok"

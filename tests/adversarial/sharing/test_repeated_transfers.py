@@ -99,6 +99,6 @@ def test_only_a_decided_limit_of_the_heir_ends_the_givers_kept_one(c, earlier):
         node.control.require(lambda names: check_slots(names, request, 2, with_data=False))
     c.ledger.enter(lower)
     vouch(c, [CUT_OFF])
-    assert node.changes.decided(CipherValue.of(lower).topic) is None
+    assert node.changes.committed(CipherValue.of(lower).topic) is None
     with pytest.raises(RefusedError, match="no longer allows epoch 1"):
         node.control.require(lambda names: check_slots(names, request, 2, with_data=False))

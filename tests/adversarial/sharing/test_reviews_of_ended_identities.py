@@ -102,7 +102,7 @@ def test_a_refusal_says_that_a_stale_quorum_can_hide_its_grant(coordinator, monk
     log = committee.ledger.fork(committee.ledger.size)
     log.enter(owners_change(committee, committee.owner.identity, value))
     show(committee, [ahead], log=log)
-    assert committee.nodes[ahead].changes.decided(value.topic) is not None
+    assert committee.nodes[ahead].changes.committed(value.topic) is not None
     coordinator.names = stale
     asyncio.run(methods._require_no_grant(request))
     assert len(warnings(caplog)) == 1

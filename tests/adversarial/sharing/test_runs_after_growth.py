@@ -44,7 +44,7 @@ def test_an_earlier_quorum_cannot_bring_back_spent_runs(tmp_path, honest_words):
         assert committee.nodes[honest].reader.since == continued_at
 
         for node in map(committee.nodes.get, corrupt):
-            word = node.changes.word(continued, node.identity.public)
+            word = node.changes.commit_declaration(continued, node.identity.public)
             enter(committee, word.sign(node.identity, committee.roster, 1))
         assert run(scene, grant, rewrapped, [honest]) == {Reason.GRANT}
 

@@ -76,7 +76,7 @@ def test_a_request_for_approvals_is_refused_although_the_coordinator_cannot_list
             deceived.client.approvals()
         assert deceived.client.approve(digest.upper(), refuse="stolen").state == "refused"
     owner = deceived.honest.cancel(deceived.honest.submit(job, key=running.key, regions=["ch"])).manifest.owner_identity
-    assert in_ledger(deceived.honest, decision(digest, owner.fingerprint)).means.endswith("stolen")
+    assert in_ledger(deceived.honest, decision(digest, owner.fingerprint)).value.endswith("stolen")
 
 
 def test_a_ceremony_is_cancelled_although_the_coordinator_calls_it_too_late(deceived):
@@ -84,7 +84,7 @@ def test_a_ceremony_is_cancelled_although_the_coordinator_calls_it_too_late(dece
     with deceived.liar.refusing("/keyquorum.v1.Keys/CancelCeremony", 0, StateError(Reason.STATE, "it is too late")):
         error = refused(Reason.STATE, deceived.client.ceremony_cancel, ceremony)
     assert "has cancelled the ceremony anyway" in error.next_step
-    assert in_ledger(deceived.honest, ceremony_topic(ceremony)).means == CANCELLED
+    assert in_ledger(deceived.honest, ceremony_topic(ceremony)).value == CANCELLED
 
 
 @pytest.mark.parametrize(
@@ -99,9 +99,9 @@ def test_a_data_set_loses_its_name_although_the_coordinator_hides_it(running, de
     topic = data_set_topic(waiting.manifest.owner_identity, waiting.owner, name)
     with deceived.liar.refusing(GET, 0, StateError(Reason.NOT_FOUND, "no")):
         refused(Reason.STATE, lambda: deceived.client.data_remove(name, end_grants=False))
-    assert in_ledger(owner, topic).means
+    assert in_ledger(owner, topic).value
     with deceived.liar.refusing(GET, 0, lie):
         error = refused(lie.reason, lambda: deceived.client.data_remove(name, force=force))
     assert "revoked its grants" in error.next_step
-    assert not in_ledger(owner, topic).means
+    assert not in_ledger(owner, topic).value
     owner.data_remove(stored.digest)

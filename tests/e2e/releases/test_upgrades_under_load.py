@@ -134,7 +134,7 @@ class Scene:
         async def ask() -> list[Topic]:
             async with AsyncClient(load_profile(self.layout.profile)) as client:
                 statements = (await client._session.changes().read(topics)).statements
-            return [each for each in topics if not statements.decided(each).digest]
+            return [each for each in topics if not statements.committed(each).digest]
 
         return asyncio.run(ask())
 

@@ -73,7 +73,7 @@ DEFENCES = {
     "by its digest, not its number": Defence(
         keys._as_stated,
         "entered == claimed.digest",
-        "statements.newest(key_topic(found.key_id)).means.endswith(f'-{found.epoch}')",
+        "statements.newest(key_topic(found.key_id)).value.endswith(f'-{found.epoch}')",
         "create upgrade new rotate",
         "3 of 5",
     ),
@@ -108,7 +108,9 @@ DEFENCES = {
         EpochListings.with_hidden, "key_id: each.epoch for", "key_id: 9 for", _ROTATED
     ),
     "nor in the list of epochs": Defence(held_epochs._has_active, 'each.state == "active"', "True", _OLD_ROTATED),
-    "done means decided": Defence(NewEpoch._require_committed, "Needs.DECISION", "Needs.LEDGER", _NEW),
+    "done means decided": Defence(
+        NewEpoch._require_committed, "RequiredOutcome.DECISION", "RequiredOutcome.LEDGER", _NEW
+    ),
     "in force means everywhere": Defence(
         agreement._why_not, "not restricts and digest not in", "0 and digest in", _NEW
     ),

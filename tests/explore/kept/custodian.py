@@ -109,7 +109,7 @@ class Custodian:
         )
         self.documents = ledger_documents.LedgerDocuments(_CONFIG, self.changes, self.bulletins, ())
         self.sources = Sources(self.changes, self.bulletins, FIRST)
-        self.withdrawn = CustodianRevocations(
+        self.revocations = CustodianRevocations(
             self.sources, self.bulletins, SimpleNamespace(end=lambda *_: None), self.disk, lambda: None
         )
 

@@ -78,7 +78,7 @@ def signed(kind, body, topic, *signers, later=0) -> Sign:
     @cache
     def made(before, now):
         text = body(peek_bulletin(before.content).body if before else {}) if callable(body) else body
-        version = int(before.means) + 1 if before and signers == ("ann",) and before.means else 1
+        version = int(before.value) + 1 if before and signers == ("ann",) and before.value else 1
         place = {"cluster_id": FIRST.digest, "replaces": before.digest if before else ""}
         return sign_bulletin(Bulletin("demo", kind, version, now + later, END, text, **place), map(identity, signers))
 
@@ -115,7 +115,7 @@ def _listing(member: str, subject: str) -> Sign:
 
 def _revocations() -> Family:
     def request(subject):
-        return lambda at: at.withdrawn.current().require_standing("owner", subject)
+        return lambda at: at.revocations.current().require_standing("owner", subject)
 
     acts = {
         "revoke alice": Act(_listing("revoked", ALICE.fingerprint), "alice"),
@@ -194,7 +194,7 @@ def _services() -> Family:
         if is_old:
             return owned(value)
         after = cache(lambda means: owned(replace(value, after=means)))
-        return lambda newest, now: after(getattr(newest(value.cleared), "means", ""))(newest, now)
+        return lambda newest, now: after(getattr(newest(value.cleared), "value", ""))(newest, now)
 
     def request(own):
         service = SimpleNamespace(name="api", listed=True)

@@ -60,7 +60,7 @@ class _KeyAgent(Custodian):
         self.disk.epoch = lambda *_: SimpleNamespace(state="retired")
         super().start()
         control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: (), is_retired=lambda _: False)
-        unused = dict.fromkeys(("withdrawn", "cluster", "me", "identity"))
+        unused = dict.fromkeys(("revocations", "cluster", "me", "identity"))
         members = SimpleNamespace(was_revoked=lambda *_, **__: False, had_left=lambda *_, **__: False)
         notices = DataNotices(self.disk, control, **unused, members=members, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase

@@ -154,7 +154,7 @@ class Client:
                 reports.add((leaf, found.outcome))
         for number, topic in enumerate(scene.topics):
             with suppress(UnavailableError):
-                value = statements.decided(topic)
+                value = statements.committed(topic)
                 if value == statements.newest(topic) or self._without is Defence.SETTLED_TOPIC:
                     values.add((number, self._leaves.get(value.digest)))
         return Belief(frozenset(reports), frozenset(values))

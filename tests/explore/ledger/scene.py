@@ -246,14 +246,14 @@ class Scene:
             effect = judge(ledger_entry_of(content, state.time), content, self._weakened(state, leaf))
         except KeyquorumError:
             return state
-        in_force = InForce(effect.digest, effect.means, len(ledger), lambda: content)
+        in_force = InForce(effect.digest, effect.value, len(ledger), lambda: content)
         return dataclasses.replace(
             state,
             roster=self.second if leaf is Leaf.ROSTER else state.roster,
             valid=state.valid | {leaf},
             values={**state.values, effect.topic: leaf},
             in_force={**state.in_force, effect.topic: in_force},
-            marks=state.marks | effect.marks.keys(),
+            marks=state.marks | effect.derived_entries.keys(),
         )
 
     def _weakened(self, state: Reading, leaf: Leaf) -> Reading:

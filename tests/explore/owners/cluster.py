@@ -104,10 +104,10 @@ class Cluster:
     # -- what the gate and an agent accept -----------------------------------------------------------------------------
 
     def opens(self, header, grant) -> bool:
-        return passes(self.data_sets.check, Data(b"", ((header, grant),)), self.at.withdrawn.current(), self.now)
+        return passes(self.data_sets.check, Data(b"", ((header, grant),)), self.at.revocations.current(), self.now)
 
     def serves(self, manifest, subject: bytes) -> bool:
-        signer = NAME, manifest.owner_identity, self.at.withdrawn.current()
+        signer = NAME, manifest.owner_identity, self.at.revocations.current()
         signed = passes(self.control.require, lambda names: names.require_signature(*signer))
         return signed and passes(self.rights.require_service, manifest, subject)
 
@@ -122,12 +122,12 @@ class Cluster:
     async def tell_agent(self, manifest, topics):
         def state(topic):
             found = self.newest(topic)
-            newest = {"newest": found.digest, "newest_means": found.means, "kept": "", "kept_means": ""}
-            return Stub(decided=found.digest, decided_means=found.means, **newest)
+            newest = {"newest": found.digest, "newest_means": found.value, "kept": "", "kept_means": ""}
+            return Stub(decided=found.digest, decided_means=found.value, **newest)
 
         states = {each.tag: state(each) for each in topics}
         said = Stub(topic=states.get, owner_fingerprint=self.control.identity(NAME).fingerprint)
-        said.passed_on = self.rights.passed_on(NAME, list(states), self.at.withdrawn.current())
+        said.passed_on = self.rights.passed_on(NAME, list(states), self.at.revocations.current())
         return lease_confirmation._Answer(
             FIRST, manifest, {each.id: said for each in FIRST.custodians}, {}, self.contents
         )
@@ -138,10 +138,10 @@ class Cluster:
         if topic == UPGRADED and not self.upgraded:
             return StatedChange("", "")
         found = self.changes.at(topic.tag, MAX_INTEGER)
-        return StatedChange(found.digest, found.means) if found else StatedChange("", "")
+        return StatedChange(found.digest, found.value) if found else StatedChange("", "")
 
     async def read(self, *_, **__):
-        statements = Stub(newest=self.newest, decided=self.newest, problems={}, valid={}, reached=lambda _: NOW)
+        statements = Stub(newest=self.newest, committed=self.newest, problems={}, valid={}, reached=lambda _: NOW)
         statements.absence = statements.confirmation_as_newest = lambda *_, **__: _IN_FORCE
         statements.latest, statements.is_left_out = self.newest, lambda _: False
         statements.lost_before = lambda: 0

@@ -354,7 +354,7 @@ class Story:
             self.rights.append(self.new_service(under, date, listed=not self.is_old(under, under)))
         entries = self.entries(under, lambda: {"not_after": self.a_date()})
         value = ServiceValue(owner=self.mostly(NAME, "bob"), identity=public(under), name=SERVICE.name)
-        after = self.mostly(self.cluster.newest(value.cleared).means, "")
+        after = self.mostly(self.cluster.newest(value.cleared).value, "")
         self.forge(who, under, replace(value, services=entries, after=after), entries)
 
     async def withdraw(self) -> None:
@@ -370,7 +370,7 @@ class Story:
         digest = self.mostly(header_of(under, 1).digest, header_of(under, 2).digest, "")
         value = replace(value, digest=digest, delegate=Delegate("member", public("member")))
         named = self.cluster.changes.newest(value.topic)
-        if named is not None and named.means == digest and set(value.of(named.content).grants) == set(grants):
+        if named is not None and named.value == digest and set(value.of(named.content).grants) == set(grants):
             grants = ()  # it only repeats them
         if self.cluster.sign("member", value, self.cluster.now):
             self.require(under in self.teams and under not in self.heirs and not grants, MEMBER, under)

@@ -134,7 +134,7 @@ class Rules:
             approvals=admin,
             clock=lambda: NOW,
         )
-        log.committed_size = decided = rules.decided(read, read + shown.unread)
+        log.committed_size = decided = rules.count_committed(read, read + shown.unread)
         if shown.accepted and not shown.unread:
             rules.require()
         log.said, log.signed = (), frozenset()
@@ -145,7 +145,7 @@ class Rules:
 
 
 class _Word(NamedTuple):
-    """Stands in for ``Decided``. Branches can differ only in releases, so a word counts in all of them."""
+    """Stands in for ``CommitDeclaration``. Branches can differ only in releases, so a word counts in all of them."""
 
     roster: int
     custodian: str
@@ -159,7 +159,7 @@ class _Word(NamedTuple):
 
 
 class _Log:
-    """Stands in for ``Changes``. The content of a roster's leaf is the roster itself."""
+    """Stands in for ``LedgerChanges``. The content of a roster's leaf is the roster itself."""
 
     log, history = "present", ""
 
@@ -175,7 +175,7 @@ class _Log:
     def all_of(self, _topic) -> list[InForce]:
         return self._leaves
 
-    def decided(self, topic) -> InForce | None:
+    def committed(self, topic) -> InForce | None:
         return self.at(topic.tag, self.committed_size)
 
     def index_of(self, digest: str) -> int | None:
@@ -187,7 +187,7 @@ class _Log:
     def before(self, size: int) -> tuple[int, int]:
         return size // 2 - 1, LONG_AGO
 
-    def word(self, roster: InForce, custodian) -> _Word:
+    def commit_declaration(self, roster: InForce, custodian) -> _Word:
         return _Word(self.before(roster.index + 1)[0], custodian.fingerprint)
 
     def newest(self, topic):

@@ -331,8 +331,8 @@ def test_a_custodian_takes_no_older_or_foreign_bundle_also_after_a_restart(scene
     second = scene.signed(CUSTODIANS, {}, 2, SIGNER, appointment)
     for version in "13":
         with pytest.raises(KeyquorumError, match="appointed another collateral signer"):
-            started().take(second, SimpleNamespace(means=version, digest="3" * 64))
-    started().take(second, SimpleNamespace(means="2", digest=peek_bulletin(appointment).digest))
+            started().take(second, SimpleNamespace(value=version, digest="3" * 64))
+    started().take(second, SimpleNamespace(value="2", digest=peek_bulletin(appointment).digest))
 
 
 def appointed(signer, cluster_id):
@@ -357,7 +357,7 @@ def test_a_pilots_signer_does_not_pass_for_the_one_with_the_same_version(scene, 
 def test_of_two_appointments_with_one_version_only_the_ledgers_counts(scene):
     kept, thief = KeptCollateral(scene.path / "kept.json", BY, None, scene.clock), Identity.generate()
     stolen = scene.signed(CUSTODIANS, {}, 2**50, thief, appointed(thief, ""))
-    in_ledger = SimpleNamespace(means="1", digest=peek_bulletin(scene.appointment).digest)
+    in_ledger = SimpleNamespace(value="1", digest=peek_bulletin(scene.appointment).digest)
     kept.take(stolen)
     kept.take(scene.signed(CUSTODIANS, {}, 2), in_ledger)
     for envelope in (stolen, scene.signed(CUSTODIANS, {}, 1)):

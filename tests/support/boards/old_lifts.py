@@ -34,7 +34,7 @@ class Lists:
     def revoked(self):
         """The revoked subjects, and the custodian's warnings."""
         with self.scene.custodian("ch-1") as node:
-            return {subject for _, subject in node.withdrawn.current().revoked}, node.warnings()
+            return {subject for _, subject in node.revocations.current().revoked}, node.warnings()
 
     def lift_and_revoke_in_secret(self):
         """Returns the list that lifts the thief's revocation. Only ch-1 gets the next one, which revokes it again."""

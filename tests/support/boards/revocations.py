@@ -30,4 +30,4 @@ def run(scene, patch, who, newest, held, signers, *words):
 def in_use(scene):
     scene.deliver("ch-1")
     with scene.custodian("ch-1") as node:
-        return node.withdrawn.current()
+        return node.revocations.current()

@@ -75,7 +75,7 @@ class TwoQuorums:
         self.decides(*(word for each in transfers for word in self.scene.words_for(each)))
         for each in transfers:
             marks = [node.changes.newest(waiting.topic(name_of(each).digest)) for node in self.committee.nodes.values()]
-            assert [mark.means == waiting.OVER for mark in marks] == [False, True, True]
+            assert [mark.value == waiting.OVER for mark in marks] == [False, True, True]
 
     def session(self, keys, header):
         made = session_of(self.scene, keys, header)

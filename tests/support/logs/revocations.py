@@ -47,7 +47,7 @@ class Coordinator:
 
     def means(self):
         topic = DataSetValue(**self.who, name="cohort", digest="").topic
-        return {node.changes.newest(topic).means for node in self.committee.nodes.values()}
+        return {node.changes.newest(topic).value for node in self.committee.nodes.values()}
 
     async def ask(self, topics=(), changes=(), *, contents=False, warns=True):
         known = {name_of(each).digest: each for each in self.committee.ledger.contents.values()}

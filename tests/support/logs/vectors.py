@@ -25,7 +25,7 @@ class Ledger:
             effect = judge(leaf, content, self)
         except KeyquorumError as error:
             return error.reason, {}
-        means = {topic.tag: value for topic, value in {**effect.marks, effect.topic: effect.means}.items()}
+        means = {topic.tag: value for topic, value in {**effect.derived_entries, effect.topic: effect.value}.items()}
         self.topics |= {tag: InForce(effect.digest, value, self.size, lambda: content) for tag, value in means.items()}
         self.roster = peek_roster(content) if effect.topic == ROSTER else self.roster
         return "ok", means

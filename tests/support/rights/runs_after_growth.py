@@ -30,6 +30,6 @@ def renewed(committee):
 
 def word(committee, name, date):
     node = committee.nodes[name]
-    return node.changes.word(node.changes.newest(ROSTER), node.identity.public).sign(
+    return node.changes.commit_declaration(node.changes.newest(ROSTER), node.identity.public).sign(
         node.identity, committee.roster, date
     )

@@ -71,7 +71,9 @@ class Owners:
         node, manifest = self.committee.nodes["ch-1"], service[0]
         try:
             node.control.require(
-                lambda names: names.require_signature(manifest.owner, manifest.owner_identity, node.withdrawn.current())
+                lambda names: names.require_signature(
+                    manifest.owner, manifest.owner_identity, node.revocations.current()
+                )
             )
             node.gate.checks.rights.require_service(*service)
         except KeyquorumError:

@@ -143,7 +143,7 @@ def ends_alice(team, how):
     if how == "no longer delegated":
         return team.listing()
     if how == "withdrawn":
-        (listed,) = Delegations.of(team.node.changes.decided(Delegations(**team.who).topic).content).delegations
+        (listed,) = Delegations.of(team.node.changes.committed(Delegations(**team.who).topic).content).delegations
         return owners_change(team.committee, team.hospital.identity, Withdrawal(**team.who, ends=(listed.id,)))
     if how == "removed":
         return team.operators_sign("members", {})

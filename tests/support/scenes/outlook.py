@@ -174,7 +174,7 @@ class World:
         bob = self.announce_transfer()
         self.wait(self.clock.now + 7 * DAY)
         enter(self.committee, *(each for node in self.nodes.values() for each in node.waiting.offers()))
-        if self.nodes["ch-1"].changes.decided(retired(self.hospital.identity.public.fingerprint)):
+        if self.nodes["ch-1"].changes.committed(retired(self.hospital.identity.public.fingerprint)):
             self.heir = replace(bob, name="hospital")
 
     def continue_ledger(self):

@@ -131,7 +131,7 @@ class Scene(DataScene):
 
     def order(self, kind, body):
         committee, before, now = self.committee, self.node.changes.newest(Topic(kind)), int(self.committee.clock())
-        version, replaces = (int(before.means) + 1, before.digest) if before else (1, "")
+        version, replaces = (int(before.value) + 1, before.digest) if before else (1, "")
         place = {"cluster_id": committee.roster.cluster_id, "replaces": replaces}
         return sign_bulletin(
             Bulletin("demo", kind, version, now, now + 9999, body, **place), [committee.operator.identity]

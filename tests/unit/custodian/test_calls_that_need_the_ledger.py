@@ -83,7 +83,7 @@ def test_an_endorsement_needs_a_known_suite_and_the_rule_of_the_ledgers_roster(c
 
 
 @pytest.mark.parametrize(
-    "fact", ["checks.own.restored.require_proved", "checks.own.require_current", "withdrawn.require_signer"]
+    "fact", ["checks.own.restored.require_proved", "checks.own.require_current", "revocations.require_signer"]
 )
 def test_a_revocation_is_stored_only_after(revoking, fact):
     let_refuse(revoking, fact)
@@ -94,7 +94,7 @@ def test_a_revocation_is_stored_only_after(revoking, fact):
 def test_a_receipt_is_for_a_decided_revocation_in_this_cluster(revoking):
     assert revoking.take_grant(signed(), 0) == REVOCATION
     assert reason_of(revoking.take_grant, signed(replace(REVOCATION, cluster="pilot")), 0) is Reason.ROSTER
-    revoking.checks.control.sources.views().newest.decided.return_value = None
+    revoking.checks.control.sources.views().newest.committed.return_value = None
     assert reason_of(revoking.take_grant, signed(), 0) is Reason.LEDGER_UNWITNESSED
 
 

@@ -23,7 +23,7 @@ def sources(*values, decided, lost=(), documents=None):
     entries = [InForce(str(leaf), str(value), leaf, bytes) for leaf, value in enumerate(values, 1)]
     log = views.log(
         at=lambda _, size: next((each for each in reversed(entries) if each.index < size), None),
-        kept=lambda *_: [InForce("lost", str(value), 0, bytes) for value in lost],
+        retained=lambda *_: [InForce("lost", str(value), 0, bytes) for value in lost],
         before=lambda size: (str(min(size - 1, len(values))), 0),
         history=str(len(values)),
         stated_size=decided + 1,
@@ -86,7 +86,7 @@ def test_an_heirs_limit_from_a_lost_log_does_not_end_the_givers():
     heir, giver = (Identity.generate().public for _ in range(2))
     tags = [cipher_topic(each, "alice", "key-1", "cards").tag for each in (heir, giver)]
     lost = {tag: [InForce("lost", limit, 0, bytes)] for tag, limit in zip(tags, "25", strict=True)}
-    log = views.log(at=lambda *_: None, kept=lambda tag, _: lost[tag], lost_depth=1)
+    log = views.log(at=lambda *_: None, retained=lambda tag, _: lost[tag], lost_depth=1)
     request = SimpleNamespace(owner="alice", key_id="key-1", name="cards")
     counting = Sources(log, None, views.ROSTER).views()
     assert counting.each(lambda view: _oldest(view, request, [heir, giver])) == [5, 0]

@@ -77,4 +77,4 @@ def test_a_predecessor_with_a_later_date_does_not_end_a_kept_change(committee):
     withhold_decisions(committee)
     enter(committee, owners_change(committee, owner.identity, newer))
     continue_with(committee, decided)
-    assert [each.means for each in committee.nodes[ME].changes.restricting(newer.topic)] == ["2", "3"]
+    assert [each.value for each in committee.nodes[ME].changes.restricting(newer.topic)] == ["2", "3"]

@@ -39,7 +39,7 @@ def ledger(decided, kept):
     """A custodian's view of these marks. A kept mark has no leaf."""
     in_log = {topic.tag: InForce("ab" * 32, means, 1, bytes) for topic, means in decided.items()}
     lost = {topic.tag: [InForce("cd" * 32, means, 0, bytes)] for topic, means in kept.items()}
-    read = {"at": lambda tag, _size: in_log.get(tag), "kept": lambda tag, _size: lost.get(tag, [])}
+    read = {"at": lambda tag, _size: in_log.get(tag), "retained": lambda tag, _size: lost.get(tag, [])}
     return Sources(views.log(**read, stated_size=2, lost_depth=1), views.Documents({}), views.ROSTER)
 
 

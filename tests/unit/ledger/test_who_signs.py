@@ -199,7 +199,7 @@ def test_a_member_of_the_inherited_team_changes_no_data_set_of_the_heir(scene, m
     assert takes(scene, scene.bob, own)
     teams = replace(own, owner="hospital", digest=digest, delegate=Delegate("carol", member.identity.public))
     assert (takes(scene, member, teams), takes(scene, member, replace(teams, owner="bob"))) == (True, False)
-    assert scene.node.changes.newest(own.topic).means == own.digest
+    assert scene.node.changes.newest(own.topic).value == own.digest
 
 
 def test_a_member_of_the_inherited_team_seals_nothing_as_the_heir(scene, member):

@@ -109,6 +109,6 @@ def test_a_custodian_that_may_lack_revocations_vouches_for_no_signer(cluster):
         raise RefusedError(Reason.STALE, "some revocations may be missing")
 
     node, alice = cluster.node, cluster.committee.owner.identity.public.fingerprint
-    node.withdrawn.require_signer(alice)
+    node.revocations.require_signer(alice)
     unsure = CustodianRevocations(node.sources, node.bulletins, node.leases, node.keystore, require_known)
     assert refused(Reason.STALE, unsure.require_signer, alice).message == "some revocations may be missing"

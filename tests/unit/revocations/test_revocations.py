@@ -186,10 +186,10 @@ def test_leases_of_what_was_revoked_end_without_a_request_and_for_good(
     assert node.leases.count(START) == 1
     revoked = entry(target, subject_of(target, committee, node, ReleaseEntry.parse(request.leaf)))
     put(committee, 1, body(revoked))
-    node.withdrawn.current()
+    node.revocations.current()
     put(committee, 2, body(lifted=(revoked,)))  # before the stored leases were looked at
-    node.withdrawn.current()
-    for _ in node.withdrawn.sweep():
+    node.revocations.current()
+    for _ in node.revocations.sweep():
         pass
     (lease,) = node.leases.all(START)
     assert lease.revoked == Reason.REVOKED
@@ -218,7 +218,7 @@ async def test_a_large_document_is_verified_beside_the_releases(committee: Commi
         released.append(node.gate.release(committee.owner_request()))
         return function(*arguments, **named)
 
-    _, changed = await node.withdrawn.accept(document, work)
+    _, changed = await node.revocations.accept(document, work)
     assert len(changed) == len(revoked)
     assert released
     put(committee, 2, body(*revoked, entry("owner", committee.owner.identity.public.fingerprint)))
@@ -271,7 +271,7 @@ def test_effects_cut_short_by_a_full_disk_are_made_up_for_after_a_restart(
 ) -> None:
     node.gate.release(worker.request())
     put(committee, 1, body(entry("hardware", HARDWARE)))
-    node.withdrawn.current()  # accepted, and on the disk; now its effects fail
+    node.revocations.current()  # accepted, and on the disk; now its effects fail
 
     def full(_: object) -> None:
         raise UnavailableError(Reason.STORAGE, "no room")
@@ -279,12 +279,12 @@ def test_effects_cut_short_by_a_full_disk_are_made_up_for_after_a_restart(
     with monkeypatch.context() as patch:
         patch.setattr(type(node.keystore), "_commit", full)
         with pytest.raises(UnavailableError):
-            list(node.withdrawn.sweep())
+            list(node.revocations.sweep())
     assert refused(node, worker.request(), "recipient").reason is Reason.REVOKED
     committee.close()  # and the process with them
     again = committee.open("ch-1")
-    again.withdrawn.current()
-    list(again.withdrawn.sweep())
+    again.revocations.current()
+    list(again.revocations.sweep())
     (lease,) = again.leases.all(START)
     assert lease.revoked == Reason.REVOKED
 

@@ -105,7 +105,7 @@ def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
         enter(committee, listing(old))
     refused(node, scene.request(old), "service", Reason.GRANT if case == "listed afterwards" else Reason.REVOKED)
     new = scene.service(listed=True, issued_at=START + 1)
-    enter(committee, listing(new, node.changes.newest(ServiceValue(**who, name="model").cleared).means))
+    enter(committee, listing(new, node.changes.newest(ServiceValue(**who, name="model").cleared).value))
     assert node.gate.release(scene.request(new))
 
 

@@ -58,5 +58,5 @@ def test_operators_transfer_nothing_after_the_revocation_of_their_roster(roster,
         sign_bulletin(Acceptance("bob", BOB, order.digest).change(FIRST, NOW), [identity("bob")]),
         *(waiting.Waited(order.digest, each.public.fingerprint).sign(each, FIRST, NOW) for each in quorum),
     )
-    assert ledger.newest(waiting.topic(order.digest)).means == outcome
+    assert ledger.newest(waiting.topic(order.digest)).value == outcome
     assert (ledger.newest(retired(ALICE.fingerprint)) is not None) == (outcome == waiting.OVER)

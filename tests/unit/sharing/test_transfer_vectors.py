@@ -40,7 +40,7 @@ class Ledger:
             effect = judge(leaf or ledger_entry_of(content, NOW), content, self)
         except KeyquorumError as error:
             return error.reason, {}
-        means = {topic.tag: value for topic, value in {**effect.marks, effect.topic: effect.means}.items()}
+        means = {topic.tag: value for topic, value in {**effect.derived_entries, effect.topic: effect.value}.items()}
         self.topics |= {tag: InForce(effect.digest, value, self.size, lambda: content) for tag, value in means.items()}
         self.roster = peek_roster(content) if effect.topic == ROSTER else self.roster
         return "ok", means
@@ -50,7 +50,7 @@ class Ledger:
 
     def wait(self, content):
         self.outcomes(*(waited(content, each) for each in QUORUM))
-        return self.newest(waiting.topic(name_of(content).digest)).means.split()[0]
+        return self.newest(waiting.topic(name_of(content).digest)).value.split()[0]
 
 
 @pytest.fixture
@@ -129,7 +129,7 @@ def test_a_second_transfer_of_a_name_keeps_the_first_in_its_chain(ledger):
     second = transfer(OwnerTransfer("alice", BOB, "carol", CAROL.fingerprint), "bob")
     for each, accepted in ((first, acceptance(first, name="alice")), (second, acceptance(second, "carol"))):
         assert (ledger.outcomes(each, accepted), ledger.wait(each)) == (["ok", "ok"], "over")
-    steps = transfers.steps_from(ledger.newest(transfers.transferred("alice")).means, ledger.newest)
+    steps = transfers.steps_from(ledger.newest(transfers.transferred("alice")).value, ledger.newest)
     assert [(step.heir, step.by_operators) for step, _ in steps] == [("alice", True), ("carol", False)]
 
 

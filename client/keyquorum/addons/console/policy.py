@@ -64,6 +64,6 @@ class PolicyPage:
 
 async def _decided(changes: ClusterChanges) -> list[_Committed]:
     reading = await changes.ask(_TOPICS, contents=True, warns=False)
-    stated = [reading.statements.decided(topic) for topic in _TOPICS]
+    stated = [reading.statements.committed(topic) for topic in _TOPICS]
     documents = [peek_bulletin(reading.content(each)) for each in stated if each.digest]
     return [_Committed(each, await asyncio.to_thread(PolicyBundle.read, each.body)) for each in documents]

@@ -145,12 +145,12 @@ class Outcomes:
         topic, changes = epoch_topic(plan.key_id, plan.epoch), ClusterChanges(self._connection, self._profile)
         with suppress(KeyquorumError):
             own = ceremony_topic(plan.ceremony_id)
-            stated = (await changes.ask([topic], warns=False)).statements.decided(topic)
-            if stated.means == ERASED:
+            stated = (await changes.ask([topic], warns=False)).statements.committed(topic)
+            if stated.value == ERASED:
                 statements = (await changes.ask([topic, own], [stated.digest])).statements
                 # Custodians do not carry out an earlier erasure by policy if they keep a notice from a lost log.
                 is_spared = any(stated.digest in each.held_back for each in statements.valid.values())
-                if is_spared and own.read(statements.decided(own)) != COMPLETED:
+                if is_spared and own.read(statements.committed(own)) != COMPLETED:
                     return None
                 found = newest_outcome(statements, stated.digest)
                 return UnavailableError(
@@ -186,8 +186,8 @@ class Outcomes:
                 if (await report.enter(changes, signed, what, restricts=True)).reached(RequiredOutcome.DECISION):
                     return
                 # If only a fork has the outcome, the operator must not give up.
-                stated = (await changes.read([cancellation.topic])).statements.decided(cancellation.topic)
-                if stated.means == COMPLETED:
+                stated = (await changes.read([cancellation.topic])).statements.committed(cancellation.topic)
+                if stated.value == COMPLETED:
                     raise too_late
         except KeyquorumError as error:
             if error is not too_late:  # the coordinator's own advice could say that nothing more is needed

@@ -72,7 +72,7 @@ def newest_roster(profile: Path, successor: Roster) -> StatedRoster | None:
         if pinned.roster.cluster_id != successor.cluster_id:
             return None
         stated = (await ClusterChanges(connection, pinned).ask([ROSTER], warns=False)).statements.newest(ROSTER)
-        return StatedRoster(int(stated.means), stated.digest) if stated.means.isdecimal() else None
+        return StatedRoster(int(stated.value), stated.digest) if stated.value.isdecimal() else None
 
     try:
         return as_operator(profile, read)

@@ -227,7 +227,7 @@ async def import_is_due(changes: ClusterChanges, profile: Profile, keys: Sequenc
         stated = await changes.about_keys(
             (ROSTER, UPGRADED, IMPORTED), (), [each.key_id for each in keys[:1] if each.record]
         )
-        return stated.may_be_upgraded() and not stated.decided(IMPORTED).digest
+        return stated.may_be_upgraded() and not stated.committed(IMPORTED).digest
     return True
 
 

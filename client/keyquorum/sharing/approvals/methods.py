@@ -122,7 +122,7 @@ class ApprovalMethods:
                 raise RefusedError(Reason.APPROVAL, "you were not asked to approve this request", next_step=step)
             value = replace(value, scope=opened.scope, reason=request.reason, not_after=request.not_after)
         statements, now = (await changes.read([value.topic, value.follows])).statements, int(self._session.clock())
-        before = statements.newest(value.topic).means
+        before = statements.newest(value.topic).value
         if refuse is None and value.topic.parse(before).refusal:
             raise StateError(Reason.STATE, "you have refused this request", next_step="Its asker must ask again.")
         # The earlier approval can last longer, or count with other people's because it has their reason.
@@ -276,9 +276,9 @@ class ApprovalMethods:
         statements = (await self._changes().read(topics.values())).statements
         found: dict[str, dict[str, str]] = {each.digest: {} for each in requests}
         for (digest, name), topic in topics.items():
-            means = statements.newest(topic).means
+            means = statements.newest(topic).value
             if means and not means.startswith(REFUSED):
-                means = statements.decided(topic).means
+                means = statements.committed(topic).value
             if means:
                 found[digest][name] = means
         return found

@@ -92,7 +92,7 @@ class LostEpochs:
         question = Question(secrets.token_hex(16), topics=(topic.tag,))
         statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
         # A void certificate can have valid signatures too. So start at the decided one: each names the one before.
-        newest = statements.decided(topic)
+        newest = statements.committed(topic)
         digest, span = newest.digest, topic.read(newest)
         # Of imported epochs, the ledger has only the digests.
         wanted = {each for each in numbers if span.first <= each <= span.last}

@@ -109,7 +109,7 @@ class StoredData:
         about = header.description
         entered = await self._authority.newest(data_set_topic(about.owner_identity, about.owner, about.name))
         if entered is not None:
-            return entered.means == header.digest
+            return entered.value == header.digest
         if await self._authority.newest(ROSTER) is None or await self._authority.newest(UPGRADED) is not None:
             return True
         try:

@@ -147,7 +147,7 @@ class CeremonyFacts:
         """Return the number of the epoch that the ledger has imported as the key's newest, or 0."""
         views = self.sources.views()
         # Replaced keys could import any number in a fork. It would retire every later epoch of the key.
-        if views.newest.decided(key_topic(key_id)) is not None:
+        if views.newest.committed(key_topic(key_id)) is not None:
             return 0
         imports = views.each(lambda view: view.value(old_key(key_id)))
         # Without a digest, the number can be the invention of one custodian.
@@ -178,7 +178,7 @@ class CeremonyFacts:
     def last_committed(self, key_id: str) -> int:
         """Return the number of the key's last committed epoch, or 0."""
         topic = key_topic(key_id)
-        return topic.read(self.sources.views().newest.decided(topic)).last
+        return topic.read(self.sources.views().newest.committed(topic)).last
 
     # -- a cluster without an oldest release has other answers to these (``legacy.ceremonies``) ------------------------
 
@@ -192,12 +192,12 @@ class CeremonyFacts:
     def is_imported(self, certificate: EpochCertificate) -> bool:
         """Return whether a committed import contains this certificate from before the upgrade."""
         topic = old_epoch(f"{certificate.plan.key_id}/{certificate.plan.epoch}")
-        return topic.read(self.sources.views().newest.decided(topic)).certificate == certificate.digest
+        return topic.read(self.sources.views().newest.committed(topic)).certificate == certificate.digest
 
     def has_committed_keys(self, name: str) -> bool:
         """Return whether the committed roster has this custodian with its present keys."""
         present = self.roster.custodian(name)
-        committed = self.sources.views().newest.decided(ROSTER)
+        committed = self.sources.views().newest.committed(ROSTER)
         custodians = peek_roster(committed.content).custodians if committed else ()
         return any(custodian.id == name and present.has_keys_of(custodian) for custodian in custodians)
 
@@ -206,13 +206,13 @@ class CeremonyFacts:
         index = self.sources.log.index_of(certificate.digest)
         # The certificate could be rejected, or known only to some custodians.
         if index is None:
-            raise _undecided(certificate, "not a valid change here")
+            raise _not_committed(certificate, "not a valid change here")
         # The certificate could be in a fork of the ledger that the others never see.
         if index >= self.sources.log.committed_size:
-            raise _undecided(certificate, "not committed yet")
+            raise _not_committed(certificate, "not committed yet")
 
 
-def _undecided(certificate: EpochCertificate, actual: str) -> UnavailableError:
+def _not_committed(certificate: EpochCertificate, actual: str) -> UnavailableError:
     return UnavailableError(
         Reason.LEDGER_UNWITNESSED,
         f"the ledger has not committed epoch {certificate.plan.epoch} of key {certificate.plan.key_id}",

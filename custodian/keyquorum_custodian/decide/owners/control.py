@@ -62,13 +62,13 @@ class NameControl:
         return [identity for identity in first if all(identity in other for other in others)]
 
     def is_retired_for_good(self, identity: PublicIdentity) -> bool:
-        return self.sources.views().newest.decided(retired(identity.fingerprint)) is not None
+        return self.sources.views().newest.committed(retired(identity.fingerprint)) is not None
 
     def is_closed_to(self, name: str, fingerprint: str) -> bool:
         """Return whether a committed chain of transfers has passed this name to an owner with another name, and this
         identity's own chain does not lead to that owner.
         """
-        committed = self.sources.views().newest.decided
+        committed = self.sources.views().newest.committed
         chain_start = transferred(name).read(committed(transferred(name)))
         steps = steps_from(chain_start, committed) if chain_start else []
         if not steps or steps[-1][0].heir == name:

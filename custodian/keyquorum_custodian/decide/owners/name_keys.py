@@ -25,7 +25,7 @@ _NO_ONE: Final = ""
 """The holder of an epoch that is in doubt."""
 
 
-class _Mark(NamedTuple):
+class _Holding(NamedTuple):
     """From the ledger index ``leaf`` on, the request ``digest`` had the name, or its chain of transfers began at that
     fingerprint.
     """
@@ -81,7 +81,7 @@ class NameKeys:
         """Return the holder of the epoch with this ledger index and date, or None if nothing is known about the
         name."""
         chains = self._chains(name)
-        listed = [_Mark(entry.index, renamed(name).read(entry)) for entry in listings(self.names.view, name)]
+        listed = [_Holding(entry.index, renamed(name).read(entry)) for entry in listings(self.names.view, name)]
         new_owner = self._other_new_owner(name, epoch_index, chains)
         added = self.added.of(name)
         in_ledger = new_owner or self._listed(name, epoch_index, listed, chains)
@@ -103,18 +103,18 @@ class NameKeys:
             return _NO_ONE
         return added.fingerprint
 
-    def _chains(self, name: str) -> list[_Mark]:
+    def _chains(self, name: str) -> list[_Holding]:
         topic = transferred(name)
-        return [_Mark(entry.index, topic.read(entry)) for entry in self.names.view.history(topic)]
+        return [_Holding(entry.index, topic.read(entry)) for entry in self.names.view.history(topic)]
 
-    def _other_new_owner(self, name: str, leaf: int, chains: list[_Mark]) -> str | None:
+    def _other_new_owner(self, name: str, leaf: int, chains: list[_Holding]) -> str | None:
         """Return the owner with another name that controlled this name at the ledger index."""
         if (chain := _last_before(chains, leaf)) is None:
             return None
         last, _ = steps_from(chain.digest, lambda topic: self.names.view.before(topic, leaf))[-1]
         return last.heir_fingerprint if last.heir != name else None
 
-    def _listed(self, name: str, leaf: int, listed: list[_Mark], chains: list[_Mark]) -> str | None:
+    def _listed(self, name: str, leaf: int, listed: list[_Holding], chains: list[_Holding]) -> str | None:
         """Return the identity that had the name as its own at the ledger index, or else its first holder."""
         listing = _last_before(listed, leaf)
         # The transfer's position in the ledger counts, so that a late transfer takes no epoch from the first listed
@@ -123,7 +123,7 @@ class NameKeys:
             return (_last_before(chains, leaf) or chains[0]).digest
         return self._identity_at(name, listing or listed[0], listed, chains) if listed else None
 
-    def _identity_at(self, name: str, listing: _Mark, listed: list[_Mark], chains: list[_Mark]) -> str:
+    def _identity_at(self, name: str, listing: _Holding, listed: list[_Holding], chains: list[_Holding]) -> str:
         """Return the identity in a listed request.
 
         It can be unknown, because the coordinator forgets the requests of former members.
@@ -146,14 +146,14 @@ class NameKeys:
             return self.names.files.fingerprint_in_file(name)
         return self.requests.of(request) if self.requests.is_known(request) else _NO_ONE
 
-    def _owners_steps(self, name: str, chains: list[_Mark]) -> set[tuple[int, str, str]]:
+    def _owners_steps(self, name: str, chains: list[_Holding]) -> set[tuple[int, str, str]]:
         """Return the ledger index and both fingerprints of each committed transfer that an owner with this name has
         signed.
         """
         transfers = set()
         for chain in chains:
             previous_owner = chain.digest
-            for step, entry in steps_from(previous_owner, self.names.view.decided):
+            for step, entry in steps_from(previous_owner, self.names.view.committed):
                 if step.owner == name and not step.by_operators:
                     transfers.add((entry.index, previous_owner, step.heir_fingerprint))
                 previous_owner = step.heir_fingerprint
@@ -168,7 +168,7 @@ class NameKeys:
         """Return whether the operators have transferred the name after this ledger entry, in a committed chain to
         ``user``.
         """
-        chains = (steps_from(chain.digest, self.names.view.decided) for chain in self._chains(name))
+        chains = (steps_from(chain.digest, self.names.view.committed) for chain in self._chains(name))
         return any(
             step.by_operators and step.owner == name and entry.index > epoch_index
             for steps in chains
@@ -177,5 +177,5 @@ class NameKeys:
         )
 
 
-def _last_before(entries: list[_Mark], leaf: int) -> _Mark | None:
+def _last_before(entries: list[_Holding], leaf: int) -> _Holding | None:
     return next((entry for entry in reversed(entries) if entry.leaf < leaf), None)

@@ -63,7 +63,7 @@ class TransferVouching:
         self.require_no_third(transfer)
         # A document can enter the ledger only once, so this custodian's declaration must not come too early and be
         # rejected.
-        require_accepted(change, self._sources.views().newest.decided)
+        require_accepted(change, self._sources.views().newest.committed)
 
     def words(self, change: Bulletin) -> str:
         is_accepted = self._sources.views().newest.has(acceptance_topic(change.digest))
@@ -121,7 +121,9 @@ class TransferVouching:
             custodian.id: Waited(transfer, custodian.identity.fingerprint).topic for custodian in roster.custodians
         }
         # A later fork could add the declaration of a key whose replacement this custodian has missed.
-        declared_by = {name for name, topic in declarations.items() if views.newest.decided(topic) or views.lost(topic)}
+        declared_by = {
+            name for name, topic in declarations.items() if views.newest.committed(topic) or views.lost(topic)
+        }
         return roster.quorum_of().is_qualified(declared_by)
 
     def require_no_third(self, transfer: OwnerTransfer) -> None:

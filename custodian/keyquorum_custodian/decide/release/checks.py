@@ -57,7 +57,7 @@ from keyquorum_custodian.decide.release.rights import Rights
 from keyquorum_custodian.decide.release.runs import RunRule
 from keyquorum_custodian.decide.release.slots import check_slots
 
-_KEPT_MANIFESTS: Final = 512
+_CACHED_MANIFESTS: Final = 512
 
 
 @dataclass(slots=True)
@@ -97,7 +97,7 @@ class Checks:
     drill: Callable[[Epoch], object]
     slots: Callable[..., None] = check_slots
     opened_keys: OpenedKeys = field(default_factory=OpenedKeys)
-    _manifests: Cache[bytes, VerifiedRequest] = field(default_factory=lambda: Cache(_KEPT_MANIFESTS))
+    _manifests: Cache[bytes, VerifiedRequest] = field(default_factory=lambda: Cache(_CACHED_MANIFESTS))
 
     def permit(self, request: ShareRequest, now: int, ledger_error: KeyquorumError | None) -> ReleasePermit:
         """Run all checks, and issue the permit. Raises the error of the first failed check, with ``check`` in its
@@ -132,12 +132,12 @@ class Checks:
         """Raises ``EXPIRED`` or ``REVOKED``. Ceremonies, endorsements and waiting periods need this as releases do."""
         views = self.control.sources.roster_views()
         views.require(lambda view: rosters.require_in_date(view, now))
-        views.require(lambda view: self.own.withdrawn.require_unlisted("roster", view.roster.digest))
+        views.require(lambda view: self.own.revocations.require_unlisted("roster", view.roster.digest))
 
     def require_policy(self) -> None:
         """Raises ``REVOKED`` for a revoked policy bundle, and the errors of an invalid one."""
         for engine, _ in self.policy.all_in_force():
-            self.own.withdrawn.require_unlisted("policy", engine.bundle_digest)
+            self.own.revocations.require_unlisted("policy", engine.bundle_digest)
 
     def served(self, owner: str, key_id: str, number: int) -> EpochWithSeeds:
         """Return the epoch, or raise an error unless this custodian serves it to this owner."""
@@ -215,7 +215,7 @@ class Checks:
     def _check_revocation(self, case: _Case) -> None:
         """The operators have not revoked this custodian's roster, the owner or the job. Revoked workers and policies
         are checked later, when they are known."""
-        case.revocations = self.own.withdrawn.current()
+        case.revocations = self.own.revocations.current()
         signed = case.verified.manifest
         owner = case.verified.owner
         if is_service(signed):

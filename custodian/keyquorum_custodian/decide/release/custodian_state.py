@@ -56,7 +56,7 @@ class CustodianState:
     epochs: HeldEpochs
     restored: RestoreStatus
     witness: AcceptedCheckpoints
-    withdrawn: RevocationChecks
+    revocations: RevocationChecks
     requests: JoinRequests
     added: AddedByAdmin
     quota: Quota

@@ -34,7 +34,7 @@ from keyquorum_custodian.decide.release.custodian_state import DataEpochs
 from keyquorum_custodian.decide.release.ledger_entry import LEAF_SKEW
 from keyquorum_custodian.decide.release.rights import Rights, require_sealer
 
-_KEPT: Final = 32
+_CACHED: Final = 32
 _ANY_JOB: Final = "0" * 64  # release 0.2 did not say for which job it sealed a key
 
 
@@ -160,7 +160,7 @@ class DataSets:
         self._control = control
         self.epochs = epochs
         self._rights = rights
-        self._read: Cache[bytes, Data] = Cache(_KEPT)
+        self._read: Cache[bytes, Data] = Cache(_CACHED)
 
     def read(
         self, signed: Manifest | KeyRequest, subject: bytes, inputs: Sequence[DataInput], *, to_worker: bool

@@ -27,14 +27,14 @@ class DryRun:
     def require_ready(self) -> None:
         """Check what every request needs: the roster, the revocations and the policy."""
         self._checks.require_roster(self._now)
-        self._own.withdrawn.current()
+        self._own.revocations.current()
         self._checks.require_policy()
 
     def require_delegated(self, signed: Manifest, headers: list[DataSetHeader]) -> None:
         """Check the delegation for the worker of a job that a delegate has signed."""
         if signed.delegate is not None:
             delegation = self._checks.delegates.require(
-                signed, signed.delegate, self._own.withdrawn.current(), self._now
+                signed, signed.delegate, self._own.revocations.current(), self._now
             )
             require_allowed(delegation, signed, headers)
 
@@ -65,18 +65,18 @@ class DryRun:
         if fingerprint not in ("", identity.fingerprint):
             step = "The data's owner grants it again, with `keyquorum grant create`."
             raise RefusedError(Reason.GRANT, f"it is for an earlier identity of {owner}", next_step=step)
-        self._own.withdrawn.current().require_standing("owner", identity.fingerprint)
+        self._own.revocations.current().require_standing("owner", identity.fingerprint)
         return identity
 
     def require_data(self, data: Data, asker: PublicIdentity) -> None:
         """Check this identity's request with these data sets and grants."""
         self._checks.data_sets.require_user(asker, data)
-        self._checks.data_sets.check(data, self._own.withdrawn.current(), self._now)
+        self._checks.data_sets.check(data, self._own.revocations.current(), self._now)
 
     def require_service(self, signed: Manifest, subject: bytes, job_id: str) -> None:
         """Check this service, regardless of the machine. ``subject`` is the digest of ``signed``."""
         checks = self._checks
-        revocations = self._own.withdrawn.current()
+        revocations = self._own.revocations.current()
         checks.control.require(lambda names: names.require_signature(signed.owner, signed.owner_identity, revocations))
         self.require_asker(signed.owner, "", signed.key_id, signed.epoch)
         revocations.require_standing("job", job_id)

@@ -36,7 +36,7 @@ from keyquorum_custodian.decide.views import Sources, View
 T = TypeVar("T")
 _GPU: Final = "nvidia-gpu"
 _LISTS: Final = {"export": EXPORT, "sanctions": SANCTIONS}
-_KEPT_WORKERS: Final = 1024
+_CACHED_WORKERS: Final = 1024
 _HOW_TO_INSTALL: Final = (
     "Sign policies with `keyquorum policy sign`. Then run `keyquorum-custodian install FILE --dir DIR`."
 )
@@ -101,7 +101,7 @@ class Policies:
         self._kinds = policy_kinds(role)
         self._documents = _InView(role)
         self._decision_point = PolicyDecisionPoint(role, quorum, self._documents, time, how_to_install=_HOW_TO_INSTALL)
-        self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_KEPT_WORKERS)
+        self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_CACHED_WORKERS)
 
     def check_recipient(
         self, job: JobFacts, appraisal: Appraisal | None, approvers: Approvers, revocations: Revocations

@@ -176,7 +176,7 @@ class Rights:
 
     def _require_covered(self, view: View, owner: str, what: str, issued_at: int) -> None:
         """Check that either the ledger or this custodian's own list has every revocation since ``issued_at``."""
-        covered = view.decided(revocation_lists.COVERED)
+        covered = view.committed(revocation_lists.COVERED)
         if covered is None or issued_at < revocation_lists.COVERED.read(covered):
             # A custodian that came later does not know what owners revoked before its time.
             self._old.require_covered(owner, what, issued_at)
@@ -189,7 +189,7 @@ def require_sealer(view: View, header: DataSetHeader) -> None:
     """
     description = header.description
     # Anyone can sign a header that names a team.
-    if view.decided(sealer(description.owner, description.owner_identity, header.signer.fingerprint)) is None:
+    if view.committed(sealer(description.owner, description.owner_identity, header.signer.fingerprint)) is None:
         raise not_a_sealer(description.owner, description.name, header.signer)
 
 

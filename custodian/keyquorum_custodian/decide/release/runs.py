@@ -26,7 +26,7 @@ class ReadingProgress(Protocol):
     def read(self) -> int: ...
 
     @property
-    def decided(self) -> int: ...
+    def committed_size(self) -> int: ...
 
     @property
     def since(self) -> int: ...
@@ -74,7 +74,7 @@ class RunRule(ABC):
                 next_step="Try again. If this repeats while all custodians serve, the coordinator must be upgraded.",
             )
         # Each fork of the ledger would allow all runs again.
-        if index >= self._progress.decided:
+        if index >= self._progress.committed_size:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 f"too few custodians or witnesses have cosigned this run of grant {grant.id}",

@@ -56,25 +56,25 @@ def supersedes(change: InForce, retained: RetainedChange, log: ChangeLog, memory
     lost = retained.change
     # A later time revokes more grants, whenever its change was signed.
     if is_grant_time(lost):
-        return int(change.means) >= int(lost.means)
+        return int(change.value) >= int(lost.value)
     # The new log accepts an approval whose refusal it lacks, but a refusal is permanent.
-    if lost.means.startswith(REFUSED):
-        return change.means.startswith(REFUSED)
+    if lost.value.startswith(REFUSED):
+        return change.value.startswith(REFUSED)
     # The new log accepts notices for an epoch whose erasure it lacks, but they do not bring the seeds back.
     if _state_of_erased_epoch(lost, memory) == DESTROYED:
-        return change.means == ERASED
+        return change.value == ERASED
     # The new log accepts an erasure that a lost notice had invalidated. Clients must see that the seeds are still here.
-    if lost.means != ERASED and (state := _state_of_erased_epoch(change, memory)) is not None:
+    if lost.value != ERASED and (state := _state_of_erased_epoch(change, memory)) is not None:
         return state in ("", DESTROYED)
     # The coordinator could enter the replaced approval after the approval that has replaced it.
-    if lost.means.startswith(REPLACED):
-        return change.means.startswith((REPLACED, REFUSED)) or _is_newer(change, retained, memory)
+    if lost.value.startswith(REPLACED):
+        return change.value.startswith((REPLACED, REFUSED)) or _is_newer(change, retained, memory)
     if (index := log.index_of(lost.digest)) is not None and index <= change.index:
         return True
     # Another change can set the same derived entry, and a completed transfer could never be repeated. Approvals are an
     # exception: all of them set the same entry, also a withheld one that the retained approval has invalidated.
     if (
-        change.means == lost.means
+        change.value == lost.value
         and name_of(lost.content).topic.tag != retained.tag
         and kind_of(lost) != Approval.KIND
     ):
@@ -125,7 +125,7 @@ def _is_newer(change: InForce, retained: RetainedChange, memory: Recollection) -
 
 def _state_of_erased_epoch(change: InForce, memory: Recollection) -> str | None:
     """Return the state at this custodian of the epoch that the change erases, or None if it is no erasure."""
-    if change.means != ERASED or kind_of(change) != ERASURE:
+    if change.value != ERASED or kind_of(change) != ERASURE:
         return None
     erasure = Erasure.read(peek_bulletin(change.content))
     return memory.epoch_state(erasure.key_id, erasure.epoch)
@@ -133,7 +133,7 @@ def _state_of_erased_epoch(change: InForce, memory: Recollection) -> str | None:
 
 def is_grant_time(entry: InForce) -> bool:
     """Return whether this is the derived entry ``granted``, which revokes the grants from before its time."""
-    if not entry.means.isdecimal() or len(entry.means) > len(str(MAX_INTEGER)):  # a digest can have only digits too
+    if not entry.value.isdecimal() or len(entry.value) > len(str(MAX_INTEGER)):  # a digest can have only digits too
         return False
     return kind_of(entry) == DataSetValue.KIND
 

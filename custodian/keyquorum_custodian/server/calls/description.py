@@ -99,7 +99,7 @@ def _newest_backup(node: CustodianNode) -> pb.NewestBackup:
 def _lacking(node: CustodianNode) -> list[str]:
     """``KEY/EPOCH`` of each epoch that exists by the ledger, and that this custodian does not hold."""
     changes = node.changes
-    named = changes.meanings(CATALOGUE, changes.stated_size)
+    named = changes.values_of(CATALOGUE, changes.stated_size)
     # A continuation could leave out the import, so that the coordinator can hide these epochs again.
     for log, _ in changes.logs():
         if (imported := log.at(IMPORTED.tag, MAX_INTEGER)) is not None:

@@ -141,7 +141,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
 
     async def Revoke(self, request: pb.RevokeRequest, context: _Context) -> pb.RevokeResponse:
         self._node.revoking.require_relayed()
-        accepted, changed = await self._node.withdrawn.accept(request.document, self._work)
+        accepted, changed = await self._node.revocations.accept(request.document, self._work)
         if changed:
             self._log.warning("revocations changed", version=accepted.version, changes=changed[:64])
         return pb.RevokeResponse(version=accepted.version, digest=accepted.digest)
@@ -333,7 +333,7 @@ class AdminService(rpc.CustodianAdminServicer):
         changed: tuple[str, ...] = ()
         accepted: Accepted[object]
         if claimed.kind == REVOCATIONS.name:
-            accepted, changed = await self._node.withdrawn.accept(request.envelope, self._work)
+            accepted, changed = await self._node.revocations.accept(request.envelope, self._work)
         else:
             bulletins = self._node.bulletins
             accepted = await bulletins.take(bulletins.kind_of(claimed.kind), request.envelope, self._work)
@@ -423,7 +423,7 @@ def _alarms(node: CustodianNode, after: int = 0) -> pb.ListLedgerAlarmsResponse:
 
 def _refused_owners(node: CustodianNode) -> dict[str, str]:
     """Applies the checks that a release applies to the identity in each owner's file."""
-    revocations = node.withdrawn.current()
+    revocations = node.revocations.current()
     refused = {}
     for name in node.owners.in_files():
         try:

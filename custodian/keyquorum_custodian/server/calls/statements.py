@@ -59,13 +59,13 @@ def state(node: CustodianNode, question: Question) -> LedgerStatement:
 
 
 def _passed_on(node: CustodianNode, question: Question) -> str:
-    return node.gate.checks.rights.passed_on(question.owner, question.topics, node.withdrawn.current())
+    return node.gate.checks.rights.passed_on(question.owner, question.topics, node.revocations.current())
 
 
 def _owner(node: CustodianNode, name: str) -> tuple[str, tuple[str, ...]]:
     """The fingerprint of this owner, or else the names of some that exist."""
     # Callers encrypt to this identity, and a revoked one may be stolen.
-    revocations = node.withdrawn.current()
+    revocations = node.revocations.current()
 
     def present(name: str) -> str:
         try:
