@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from scripts.reference import api, commands, figures, member_tables, metrics, schemas
+from scripts.reference import api, commands, figures, member_tables, metrics, schemas, trusted_code
 from scripts.reference.markdown import FOLDER, ROOT
 
 _OWN_FOLDERS = ("api", "commands", "schemas")
@@ -18,7 +18,7 @@ def main() -> int:
 
     made = commands.pages() | api.pages() | metrics.pages() | schemas.files() | member_tables.pages()
     wanted = {FOLDER / name: text for name, text in made.items()}
-    wanted |= figures.pages()
+    wanted |= figures.pages() | trusted_code.pages()
     changed = [path for path, text in wanted.items() if not path.exists() or path.read_text("utf-8") != text]
     left_over = [path for folder in _OWN_FOLDERS for path in (FOLDER / folder).glob("*") if path not in wanted]
     if check:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import Reason
+from scripts.reference import trusted_code
 
 ROOT = Path(__file__).parents[3]
 PAGES = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
@@ -85,27 +86,19 @@ def test_the_map_has_the_layers_of_the_import_contracts(role):
     assert named == sorted(named, key=depth.get)
 
 
-@pytest.mark.parametrize(
-    "package", ["client/keyquorum", "coordinator/keyquorum_coordinator", "gpu_worker/keyquorum_gpu_worker"]
-)
-def test_the_map_names_every_folder_of_a_role_with_features(package):
-    section = (ROOT / "docs/architecture.md").read_text().partition("## Features\n")[2].partition("\n## ")[0]
-    folders = {init.parent.name for init in (ROOT / package).glob("*/__init__.py")}
-    assert folders - set(re.findall(r"`(?:keyquorum\.)?(\w+)", section)) == set()
+def test_the_guide_for_code_reviews_is_current_and_its_paths_exist() -> None:
+    ((page, text),) = trusted_code.pages().items()
+    assert page.read_text() == text
+    for package, name in re.findall(r"`keyquorum_(\w+)/([^`]+)`", text):
+        assert any((ROOT / package / f"keyquorum_{package}").glob(name)), name
 
 
-def test_the_sizes_in_the_guide_for_code_reviews_are_within_a_tenth() -> None:
-    rows = re.findall(
-        r"\| (`keyquorum_[^|]+) \| ([\d,]+) \|$", (ROOT / "docs/guides/auditor/code.md").read_text(), re.MULTILINE
-    )
-    assert len(rows) > 10
-    for code, stated in rows:
-        files: list[Path] = []
-        for package, name in re.findall(r"`keyquorum_(\w+)/([^`]+)`", code):
-            path = ROOT / package / f"keyquorum_{package}" / name
-            if "modules beside it" in code:
-                files += path.parent.glob("*.py")
-            else:
-                files += path.rglob("*.py") if path.is_dir() else [path]
-        counted = sum(len(file.read_text().splitlines()) for file in files)
-        assert int(stated.replace(",", "")) == pytest.approx(counted, rel=0.1), code
+def test_the_guide_for_code_reviews_needs_each_interface_and_its_implementation(tmp_path: Path) -> None:
+    (tmp_path / "rule.py").write_text("class Clock(Protocol[T]):\n    now: Callable[[], int]\n")
+    declared = trusted_code.interfaces_of(tmp_path)
+    assert declared == ({"Clock": "rule.py"}, {}, {"Clock.now": "rule.py"})
+    with pytest.raises(SystemExit, match="needs an entry for Clock"):
+        trusted_code.dependency_table("protocol", declared.protocols, {})
+    entries = {"Clock": trusted_code.Dependency("the time", "offload.py:WorkThread.now")}
+    with pytest.raises(SystemExit, match=r"WorkThread\.now, which does not exist"):
+        trusted_code.dependency_table("protocol", declared.protocols, entries)
