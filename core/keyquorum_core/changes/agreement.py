@@ -266,7 +266,7 @@ class LedgerStatements:
                 missing[name] = "the roster that removes or replaces a custodian is not committed yet"
             # This custodian cannot tell the real log from a false one, so a successor ledger could make it forget the
             # change.
-            elif not statement.decided_at and not statement.committed_size:
+            elif not statement.decided_at and not statement.decided_size:
                 missing[name] = "it waits for its first decision in this ledger"
         return missing
 

@@ -110,7 +110,7 @@ class LedgerStatement(JsonRecord, SignedRecord):
     """The digest of the newest roster that the custodian has read in the ledger."""
     size: Count
     """The number of ledger entries that the custodian has read."""
-    committed_size: Count
+    decided_size: Count
     time: Time
     """The time on the custodian's own clock."""
     decided_at: Time
