@@ -1,6 +1,6 @@
 """The entries that are derived from the operators' lists: what is revoked, and which names were reassigned.
 
-A change that needs a revoked owner's signature, or a revoked roster's authority, is rejected.
+Other rules read them to reject the changes of a revoked owner, and the certificates and erasures of a revoked roster.
 """
 
 from __future__ import annotations
