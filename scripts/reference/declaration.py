@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+import ast
+import inspect
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cache
+from itertools import pairwise
+from pathlib import Path
 from typing import Any
+
+from keyquorum_core.encoding import setting_fields
+from keyquorum_core.encoding.record_fields import FieldKind
+from keyquorum_core.encoding.setting_fields import Declared, Setting, Topic, declared
+from scripts.reference.markdown import ROOT
 
 
 @dataclass(frozen=True)
@@ -71,3 +82,83 @@ class File:
     """The page in docs/reference that shows the tables."""
     tables: Mapping[str, Sequence[Members]]
     """The page places each table by its name."""
+    source: str = ""
+    """The module that a contributor must change instead of the page."""
+
+
+def declared_file(name: str, page: str, *declarations: type, first_table: str = "members") -> File:
+    """The file whose top level has the settings of these classes. Settings without a topic go to ``first_table``."""
+    tables: dict[str, list[Members]] = {}
+    for declaration in declarations:
+        for topic, row in _rows(declaration, "", first_table):
+            _add_row(tables.setdefault(topic, []), row)
+    return File(name, page, tables, Path(inspect.getfile(declarations[0])).resolve().relative_to(ROOT).as_posix())
+
+
+def _add_row(rows: list[Members], new: Members) -> None:
+    """Settings that differ only in their names share a row."""
+    for index, row in enumerate(rows):
+        if replace(new, names=row.names) == row:
+            rows[index] = replace(row, names=[*row.names, *new.names])
+            return
+    rows.append(new)
+
+
+def _rows(declaration: type, prefix: str, outer_topic: str) -> Iterator[tuple[str, Members]]:
+    """Each row with the name of its table. A nested table has a row of its own only if it has a docstring."""
+    for setting in declared(declaration):
+        kind, name = setting.kind, prefix + setting.key
+        topic = next((mark.name for mark in setting.annotations if isinstance(mark, Topic)), outer_topic)
+        docstring = _docstrings(declaration).get(setting.attribute)
+        if kind.table is None:
+            if docstring is None:
+                raise SystemExit(f"the setting {declaration.__name__}.{setting.attribute} needs a docstring")
+            yield topic, _row(name + kind.step, setting, docstring)
+        elif kind.is_inline:
+            yield from _rows(kind.table(), prefix, topic)
+        else:
+            if docstring is not None:
+                yield topic, _row(name, setting, docstring)
+            yield from _rows(kind.table(), f"{name}{kind.step}.", topic)
+
+
+def _row(name: str, setting: Declared, docstring: str) -> Members:
+    kind = _with_bounds(setting)
+    sentences = " ".join(docstring.split()).replace("``", "`").removesuffix(".")
+    meaning, _, default = sentences.removesuffix(". Required").partition(". Default: ")
+    # A cell begins in lower case, unless its first word is an abbreviation.
+    meaning = re.sub(r"^\[?[A-Z](?![A-Z0-9])", lambda first: first[0].lower(), meaning)
+    is_required = (setting.is_required and not name.endswith(".NAME")) or sentences.endswith(". Required")
+    return Members([name], Value(kind.words, kind.schema), meaning, default or _default(setting, kind), is_required)
+
+
+def _with_bounds(setting: Declared) -> Setting:
+    """An integer in a signed record has the bounds that the record checks."""
+    for mark in setting.annotations:
+        if isinstance(mark, FieldKind) and mark.bounds is not None:
+            return setting_fields.integer(*mark.bounds)
+    return setting.kind
+
+
+def _default(setting: Declared, kind: Setting) -> bool | int | str:
+    value = setting.default
+    if isinstance(value, int):  # 0 stands for "not set" if the file cannot have it
+        return value if value >= kind.schema.get("minimum", 0) else "none"
+    if value and isinstance(value, str | Path):
+        return f"`{value}`"
+    if value and isinstance(value, tuple):
+        return ", ".join(f"`{item}`" for item in value)
+    return "none"
+
+
+@cache
+def _docstrings(declaration: type) -> dict[str, str]:
+    """The docstrings of the attributes of a class and its base classes. Only the source has them."""
+    docstrings = {}
+    for owner in reversed(declaration.__mro__[:-1]):
+        body = ast.parse(inspect.getsource(owner)).body[0].body  # type: ignore[attr-defined]
+        for statement, following in pairwise(body):
+            match statement, following:
+                case ast.AnnAssign(target=ast.Name(id=attribute)), ast.Expr(value=ast.Constant(value=str(docstring))):
+                    docstrings[attribute] = docstring
+    return docstrings

@@ -22,7 +22,7 @@ def pages() -> dict[str, str]:
 
 
 def with_tables(text: str, file: File) -> str:
-    source = f"scripts/reference/files/{file.name.partition('.')[0]}.py"
+    source = file.source or f"scripts/reference/files/{file.name.partition('.')[0]}.py"
     for name, rows in file.tables.items():
         text = with_table(text, name, source, table(_COLUMNS, map(_cells, rows)))
     return text

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Annotated
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
@@ -18,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from keyquorum_core.attestation.formats.jwt import CURVES, MAX_TOKEN, Key, WebToken
 from keyquorum_core.attestation.formats.reference_fields import bad, one_of
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
+from keyquorum_core.encoding.setting_fields import TABLE, TEXT, choice, read_table, texts
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.times import moment
@@ -30,37 +32,37 @@ _WHAT = "attestation service"
 _CLOCK_SKEW = 60
 
 
+def _claims(fields: Fields, name: str) -> dict[str, object]:
+    claims = fields.object(name).rest()
+    if others := [claim for claim, value in claims.items() if not isinstance(value, str | int)]:
+        raise bad(_WHAT, name, "texts, integers or booleans; put names with dots in quotes", min(others))
+    return claims
+
+
 @dataclass(frozen=True, slots=True)
 class AttestationService:
     """A service whose token is required for one type of evidence. Dots in a claim's name lead into objects."""
 
-    issuer: str
-    evidence: str
-    keys: tuple[str, ...]
-    """Public keys or certificates in PEM. Only a certificate's key counts."""
-    report_data_claim: str
-    measurement_claim: str
-    claims: Mapping[str, str | int] = field(default_factory=dict)
-    """Further claims, with the values that they must have."""
+    issuer: Annotated[str, TEXT]
+    """An [attestation service](../spec/evidence-services.md#configuration) whose token workers need in addition to
+    their evidence."""
+    evidence: Annotated[str, choice(*TYPES).read_by(lambda fields, name: one_of(fields, _WHAT, name, *TYPES))]
+    """The type of evidence for which it vouches."""
+    keys: Annotated[tuple[str, ...], texts(8, min_items=1, max_length=16 << 10)]
+    """Its certificates or public keys, as PEM. Only a certificate's key counts."""
+    report_data_claim: Annotated[str, TEXT]
+    """The token's claim that has the report data."""
+    measurement_claim: Annotated[str, TEXT]
+    """The token's claim that has the measurement."""
+    claims: Annotated[Mapping[str, str | int], TABLE.read_by(_claims)] = field(default_factory=dict)
+    """Further claims, with the value that each must have."""
 
     @classmethod
     def parse(cls, value: object) -> AttestationService:
         """Read one table of the configuration. Raises :class:`MalformedError`."""
-        fields = Fields(value, _WHAT)
-        given = fields.object("claims").rest() if "claims" in fields else {}
-        service = cls(
-            issuer=fields.text("issuer"),
-            evidence=one_of(fields, _WHAT, "evidence", *TYPES),
-            keys=fields.texts("keys", min_items=1, max_items=8, max_length=16 << 10),
-            report_data_claim=fields.text("report_data_claim"),
-            measurement_claim=fields.text("measurement_claim"),
-            claims={name: each for name, each in given.items() if isinstance(each, str | int)},
-        )
-        fields.done()
-        if others := given.keys() - service.claims.keys():
-            raise bad(_WHAT, "claims", "texts, integers or booleans; put names with dots in quotes", min(others))
-        for each in service.keys:
-            _key(each)
+        service = read_table(cls, Fields(value, _WHAT))
+        for key in service.keys:
+            _key(key)
         return service
 
 

@@ -52,6 +52,8 @@ class FieldKind:
     """See :func:`named`."""
     is_inline: bool = False
     """Whether the value is several members of the JSON object. ``write`` then returns them as a dictionary."""
+    bounds: tuple[int, int] | None = None
+    """The smallest and the largest value of an integer, for the manual."""
 
 
 def text(pattern: str | re.Pattern[str]) -> FieldKind:
@@ -90,6 +92,7 @@ def integer(minimum: int = 0, maximum: int = MAX_INTEGER) -> FieldKind:
     return FieldKind(
         f"integer in {minimum}…{maximum}",
         lambda value: isinstance(value, int) and not isinstance(value, bool) and minimum <= value <= maximum,
+        bounds=(minimum, maximum),
     )
 
 

@@ -14,6 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from keyquorum_core.encoding.setting_fields import TEXT, Setting
+from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 
 _ADDRESS: Final = re.compile(r"(?:\[[0-9a-fA-F:]{2,45}\]|[A-Za-z0-9.-]{1,253}):[0-9]{1,5}")
@@ -31,6 +33,18 @@ def parse_address(text: str, what: str) -> tuple[str, int]:
     if not _ADDRESS.fullmatch(text) or int(port) > 65535:
         raise MalformedError(Reason.MALFORMED, f"{what} is not an address", expected="host:port", actual=text[:80])
     return host, int(port)
+
+
+def address_setting(*, allow_empty: bool = False) -> Setting:
+    """The kind of a setting whose value is ``host:port``."""
+
+    def read(fields: Fields, name: str) -> str:
+        address = fields.text(name, max_length=300, allow_empty=allow_empty)
+        if address:
+            parse_address(address, f"{fields.what}: {name}")
+        return address
+
+    return TEXT.read_by(read)
 
 
 def choose_port(host: str = "127.0.0.1") -> int:

@@ -1,5 +1,7 @@
 """A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
 
+from keyquorum_custodian.config import CustodianConfig
+from scripts.reference.declaration import declared_file
 from scripts.reference.files import (
     admission,
     agent,
@@ -7,7 +9,6 @@ from scripts.reference.files import (
     collateral,
     controls,
     coordinator,
-    custodian,
     gateway,
     job,
     pipeline,
@@ -23,7 +24,7 @@ FILES = (
     collateral.FILE,
     controls.FILE,
     coordinator.FILE,
-    custodian.FILE,
+    declared_file("custodian.toml", "configuration.md", CustodianConfig),
     gateway.FILE,
     job.FILE,
     pipeline.FILE,
