@@ -11,15 +11,28 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Annotated
 
 from keyquorum_core.drill_report import NAMES as DRILLS
 from keyquorum_core.encoding import names
+from keyquorum_core.encoding.setting_fields import (
+    RARE,
+    TEXT,
+    by_name,
+    integer,
+    matching,
+    path_text,
+    read_table,
+    table,
+    text,
+    toml_lines,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.roster import Roster, open_roster, parse_operators
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.listeners.ports import parse_address
+from keyquorum_runtime.listeners.ports import address_setting
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
@@ -28,76 +41,148 @@ NEXT = "next"
 """A folder next to the TLS files, for the ones that a later roster will name."""
 _CLASSIFICATION = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
 _SPAN = re.compile(r"([1-9][0-9]{0,5})([mhd])", re.ASCII)
+_BLOCKS_URL = r"https?://[A-Za-z0-9.:\[\]-]+/?"
 _SHORTEST_SCHEDULE = 600
 _LONGEST_SCHEDULE = 366 * 86400
+_LISTENER = address_setting(allow_empty=True)
+_PLACE = text(4096)
+"""A URL, or the path of a SQLite file or a folder."""
+
+
+def _schedule(fields: Fields, name: str) -> dict[str, int]:
+    """The seconds between two drills of each kind."""
+    intervals = fields.object(name)
+    schedule = {}
+    for kind in intervals.names():
+        if kind not in DRILLS:
+            raise MalformedError(
+                Reason.MALFORMED,
+                f"{CONFIG_NAME}: unknown kind of drill",
+                expected=", ".join(DRILLS),
+                actual=ascii(kind[:40]),
+            )
+        schedule[kind] = _every(intervals.text(kind, max_length=16), kind)
+    if "revocation" in schedule:
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{CONFIG_NAME}: revocation drills can't be scheduled: operators sign documents for each one",
+            expected="rotation, full or any other kind",
+            actual="revocation",
+            next_step="Remove it from [drills.schedule]. Run it by hand: keyquorum drill run revocation",
+        )
+    return schedule
+
+
+def _every(interval: str, kind: str) -> int:
+    found = _SPAN.fullmatch(interval)
+    seconds = int(found[1]) * {"m": 60, "h": 3600, "d": 86400}[found[2]] if found else 0
+    if not _SHORTEST_SCHEDULE <= seconds <= _LONGEST_SCHEDULE:
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{CONFIG_NAME}: invalid interval for drills of kind {kind}",
+            expected="10m … 366d, for example 12h or 7d",
+            actual=ascii(interval),
+        )
+    return seconds
 
 
 @dataclass(frozen=True, slots=True)
 class DrillSettings:
-    """The table ``[drills]``. ``key`` is the canary key of scheduled drills, and the default for others.
+    """The table ``[drills]``."""
 
-    ``classification`` is that of the drills' requests, for policies. If it is empty, each drill finds one. ``schedule``
-    has the seconds between two drills of each kind."""
-
-    key: str = ""
-    classification: str = ""
-    schedule: Mapping[str, int] = field(default_factory=dict)
+    key: Annotated[str, matching(names.KEY_ID, "key id")] = ""
+    """The canary key of scheduled [drills](../guides/operator/drills.md), and the default for others."""
+    classification: Annotated[str, matching(_CLASSIFICATION, "classification", 32)] = ""
+    """The classification of the drills' requests. Default: the first that the policies permit, beginning with
+    ``public``."""
+    schedule: Annotated[Mapping[str, int], by_name(TEXT, _schedule)] = field(default_factory=dict)
+    """The time between two drills of the kind NAME, such as ``"7d"``."""
 
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorConfig:
-    """The settings in coordinator.toml. Durations are in seconds.
-
-    - ``metrics_listen``, ``ledger_listen``, ``workloads_listen`` and ``channels_listen``: empty to disable them
-    - ``blocks_listen``: serves the blocks of a ``store`` on local disk; ``blocks_url`` is how callers reach it
-    - ``database``, ``ledger_database`` and ``ledger_checkpoint``: SQLAlchemy URLs, or paths of SQLite files
-    - ``store`` and ``ledger_tiles``: URLs of object stores, or paths of folders
-    - ``ledger_batch_ms``: milliseconds that the ledger waits for more leaves before a commit. With 0, a batch has the
-    leaves that
-      came during the previous commit.
-    - ``policy_signers``: a file like ``operators``. It says who must sign the coordinator's policies and lists.
-    - ``cosign_interval``: time between cosignings by custodians if the ledger has no new leaves
-    - ``witness_interval``: time between requests to each independent witness in the roster
-    """
+    """The settings in coordinator.toml, and the folder that has the file. An empty address disables its listener."""
 
     directory: Path
-    name: str
-    cluster: str
-    listen: str
-    metrics_listen: str
-    database: str = "coordinator.db"
-    store: str = "artifacts"
-    roster: str = "roster.json"
-    operators: str = "operators.json"
-    bulletins: str = "bulletins"
-    policy_signers: str = "operators.json"
-    tls_certificate: str = "tls-cert.pem"
-    tls_key: str = "tls-key.pem"
-    clients_ca: str = "clients-ca.pem"
-    clients_ca_key: str = "clients-ca-key.pem"
-    log_key: str = "log-key.json"
-    ledger_database: str = "ledger.db"
-    ledger_checkpoint: str = "ledger-checkpoint.db"
-    ledger_tiles: str = "ledger"
-    ledger_listen: str = ""
-    ledger_tls_certificate: str = ""
-    ledger_tls_key: str = ""
-    ledger_batch_ms: int = 0
-    cosign_interval: int = 60
-    witness_interval: int = 300
-    worker_timeout: int = 30
-    release_deadline: int = 10
-    max_releases: int = 256
-    max_open_jobs_per_owner: int = 256
-    job_retention_days: int = 0
-    max_artifact_mib: int = 262144
-    max_data_gib_per_owner: int = 4096
-    shutdown_grace: int = 10
-    workloads_listen: str = ""
-    blocks_listen: str = ""
-    blocks_url: str = ""
-    drills: DrillSettings = field(default_factory=DrillSettings)
-    channels_listen: str = ""
+    name: Annotated[str, text(64)]
+    """As in its certificate and the roster."""
+    cluster: Annotated[str, text(64)]
+    """As in its certificate and the roster."""
+    listen: Annotated[str, address_setting()]
+    """host:port for callers."""
+    metrics_listen: Annotated[str, _LISTENER.if_absent("")]
+    """host:port for Prometheus, plain HTTP."""
+    database: Annotated[str, _PLACE] = "coordinator.db"
+    """The database for jobs and ceremonies."""
+    store: Annotated[str, _PLACE] = "artifacts"
+    """The store for ciphertext."""
+    roster: Annotated[str, path_text()] = "roster.json"
+    """As for a [custodian](#custodiantoml)."""
+    operators: Annotated[str, path_text()] = "operators.json"
+    """As for a [custodian](#custodiantoml)."""
+    bulletins: Annotated[str, path_text()] = "bulletins"
+    """As for a [custodian](#custodiantoml)."""
+    policy_signers: Annotated[str, path_text()] = "operators.json"
+    """As for a [custodian](#custodiantoml)."""
+    tls_certificate: Annotated[str, path_text()] = "tls-cert.pem"
+    """The coordinator's certificate."""
+    tls_key: Annotated[str, path_text()] = "tls-key.pem"
+    """The private key of ``tls_certificate``."""
+    clients_ca: Annotated[str, path_text()] = "clients-ca.pem"
+    """The authority for its callers' certificates."""
+    clients_ca_key: Annotated[str, path_text()] = "clients-ca-key.pem"
+    """The private key of ``clients_ca``."""
+    log_key: Annotated[str, path_text()] = "log-key.json"
+    """The ledger's two private keys."""
+    ledger_database: Annotated[str, _PLACE] = "ledger.db"
+    """The database for ledger entries that are not in a tile yet, and for request ids."""
+    ledger_checkpoint: Annotated[str, _PLACE] = "ledger-checkpoint.db"
+    """The database for the latest checkpoint only."""
+    ledger_tiles: Annotated[str, _PLACE] = "ledger"
+    """The store for the ledger's full tiles and bundles."""
+    ledger_listen: Annotated[str, _LISTENER] = ""
+    """host:port for the ledger's readers, over HTTP."""
+    ledger_tls_certificate: Annotated[str, path_text(allow_empty=True), RARE] = ""
+    """Serve these readers over TLS. Give both. Default: plain HTTP."""
+    ledger_tls_key: Annotated[str, path_text(allow_empty=True), RARE] = ""
+    """Serve these readers over TLS. Give both. Default: plain HTTP."""
+    ledger_batch_ms: Annotated[int, integer(0, 10_000), RARE] = 0
+    """Milliseconds to wait for more ledger entries before each commit. With 0, a commit has the entries that came
+    during the previous one."""
+    cosign_interval: Annotated[int, integer(1, 3600), RARE] = 60
+    """Seconds between custodians' cosignatures while the ledger does not grow."""
+    witness_interval: Annotated[int, integer(1, 3600), RARE] = 300
+    """Seconds between requests to each independent witness."""
+    worker_timeout: Annotated[int, integer(2, 3600)] = 30
+    """Seconds of silence after which a worker's job goes to another. The workers of a [large
+    fleet](../guides/operator/capacity.md) report at least twice in this time."""
+    release_deadline: Annotated[int, integer(1, 120), RARE] = 10
+    """Seconds that a release waits for custodians."""
+    max_releases: Annotated[int, integer(1, 65536), RARE] = 256
+    """Releases at the same time."""
+    max_open_jobs_per_owner: Annotated[int, integer(1, 10**6)] = 256
+    """Unfinished jobs of one owner; further submits wait. A submit that sends nothing stops counting after two minutes,
+    and [then expires](orchestrators.md#unfinished-submits)."""
+    job_retention_days: Annotated[int, integer(0, 36500), RARE] = 0
+    """Days until a finished job and its ciphertext are deleted; 0 for never."""
+    max_artifact_mib: Annotated[int, integer(1, 1 << 24), RARE] = 262144
+    """The size of one job's input or result."""
+    max_data_gib_per_owner: Annotated[int, integer(0, 1 << 30), RARE] = 4096
+    """[Stored data sets](../guides/owner/data.md#manage-stored-data-sets) of one owner."""
+    shutdown_grace: Annotated[int, integer(0, 600), RARE] = 10
+    """Seconds that running requests may take at shutdown."""
+    workloads_listen: Annotated[str, _LISTENER, RARE] = ""
+    """host:port at which [workloads](../guides/owner/workloads.md) log in."""
+    blocks_listen: Annotated[str, _LISTENER, RARE] = ""
+    """host:port at which callers read and write [blocks](../spec/data-store.md#the-coordinators-listener) of a
+    ``store`` on local disk, over HTTP. Other stores ignore it. ``start`` and ``init`` set it."""
+    blocks_url: Annotated[str, text(300, allow_empty=True), RARE] = ""
+    """How callers reach ``blocks_listen``, such as ``http://coordinator.example.org:7410``. Default: that address; for
+    ``0.0.0.0`` or ``[::]``, its port on the host at which they reach the coordinator."""
+    drills: Annotated[DrillSettings, table(DrillSettings)] = field(default_factory=DrillSettings)
+    channels_listen: Annotated[str, _LISTENER, RARE] = ""
+    """host:port at which anyone can [connect to a service](../guides/owner/services.md#let-users-connect) that has a
+    ``port``."""
 
     def path(self, name: str) -> Path:
         return self.directory / name
@@ -157,39 +242,6 @@ class Trust:
     tls: TlsFiles
 
 
-_TEXTS = (
-    "database",
-    "store",
-    "roster",
-    "operators",
-    "bulletins",
-    "policy_signers",
-    "tls_certificate",
-    "tls_key",
-    "clients_ca",
-    "clients_ca_key",
-    "log_key",
-    "ledger_database",
-    "ledger_checkpoint",
-    "ledger_tiles",
-)
-_OPTIONAL_LISTENERS = ("workloads_listen", "channels_listen", "blocks_listen")
-_LEDGER_TLS = ("ledger_tls_certificate", "ledger_tls_key")
-_LIMITS = (
-    ("worker_timeout", 2, 3600),
-    ("release_deadline", 1, 120),
-    ("max_releases", 1, 65536),
-    ("max_open_jobs_per_owner", 1, 10**6),
-    ("job_retention_days", 0, 36500),
-    ("max_artifact_mib", 1, 1 << 24),
-    ("max_data_gib_per_owner", 0, 1 << 30),
-    ("shutdown_grace", 0, 600),
-    ("ledger_batch_ms", 0, 10_000),
-    ("cosign_interval", 1, 3600),
-    ("witness_interval", 1, 3600),
-)
-
-
 def load_config(directory: Path) -> CoordinatorConfig:
     """Read ``directory``/coordinator.toml. Raises ``NOT_FOUND`` or :class:`MalformedError`."""
     return parse_config(read_bytes(directory / CONFIG_NAME, "the coordinator's configuration", 64 << 10), directory)
@@ -197,99 +249,26 @@ def load_config(directory: Path) -> CoordinatorConfig:
 
 def parse_config(data: bytes, directory: Path) -> CoordinatorConfig:
     """Raises :class:`MalformedError`."""
-    fields = parse_toml(data, CONFIG_NAME)
-    name, cluster = fields.text("name", max_length=64), fields.text("cluster", max_length=64)
-    check_names(name, cluster)
-    listen = fields.text("listen", max_length=300)
-    parse_address(listen, f"{CONFIG_NAME}: listen")
-    metrics, ledger = _optional_address(fields, "metrics_listen"), _optional_address(fields, "ledger_listen")
-    workloads = _optional_address(fields, "workloads_listen")
-    channels = _optional_address(fields, "channels_listen")
-    blocks = _blocks(fields)
-    pair = {
-        name: fields.text(name, max_length=4096, allow_empty=True) if name in fields else "" for name in _LEDGER_TLS
-    }
-    if len({bool(text) for text in pair.values()}) != 1:
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"{CONFIG_NAME}: set both the ledger's TLS certificate and its key, or neither",
-            expected=f"both of {' and '.join(_LEDGER_TLS)}",
-        )
-    texts = {name: fields.text(name, max_length=4096) for name in _TEXTS if name in fields}
-    limits = {name: fields.integer(name, low, high) for name, low, high in _LIMITS if name in fields}
-    drills = _drills(fields.object("drills")) if "drills" in fields else DrillSettings()
-    fields.done()
-    texts |= {"ledger_listen": ledger, "workloads_listen": workloads, "channels_listen": channels, **pair, **blocks}
-    return CoordinatorConfig(directory.absolute(), name, cluster, listen, metrics, drills=drills, **texts, **limits)  # type: ignore[arg-type]
-
-
-def _drills(fields: Fields) -> DrillSettings:
-    key = fields.text("key", max_length=64) if "key" in fields else ""
-    if key:
-        names.check(names.KEY_ID, key, "key id")
-    classification = fields.text("classification", max_length=32) if "classification" in fields else ""
-    if "classification" in fields:
-        names.check(_CLASSIFICATION, classification, "classification")
-    schedule: dict[str, int] = {}
-    if "schedule" in fields:
-        table = fields.object("schedule")
-        for kind in table.names():
-            if kind not in DRILLS:
-                raise MalformedError(
-                    Reason.MALFORMED,
-                    f"{CONFIG_NAME}: unknown kind of drill",
-                    expected=", ".join(DRILLS),
-                    actual=ascii(kind[:40]),
-                )
-            schedule[kind] = _every(table.text(kind, max_length=16), kind)
-        table.done()
-    fields.done()
-    if "revocation" in schedule:
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"{CONFIG_NAME}: revocation drills can't be scheduled: operators sign documents for each one",
-            expected="rotation, full or any other kind",
-            actual="revocation",
-            next_step="Remove it from [drills.schedule]. Run it by hand: keyquorum drill run revocation",
-        )
-    if schedule and not key:
-        raise MalformedError(
-            Reason.MALFORMED, f"{CONFIG_NAME}: scheduled drills need a canary key", expected="drills.key"
-        )
-    return DrillSettings(key, classification, schedule)
-
-
-def _every(text: str, kind: str) -> int:
-    found = _SPAN.fullmatch(text)
-    seconds = int(found[1]) * {"m": 60, "h": 3600, "d": 86400}[found[2]] if found else 0
-    if not _SHORTEST_SCHEDULE <= seconds <= _LONGEST_SCHEDULE:
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"{CONFIG_NAME}: invalid interval for drills of kind {kind}",
-            expected="10m … 366d, for example 12h or 7d",
-            actual=ascii(text),
-        )
-    return seconds
-
-
-def _blocks(fields: Fields) -> dict[str, str]:
-    listen = _optional_address(fields, "blocks_listen")
-    url = fields.text("blocks_url", max_length=300, allow_empty=True) if "blocks_url" in fields else ""
-    if url and not (listen and re.fullmatch(r"https?://[A-Za-z0-9.:\[\]-]+/?", url)):
+    config = read_table(CoordinatorConfig, parse_toml(data, CONFIG_NAME), directory=directory.absolute())
+    check_names(config.name, config.cluster)
+    if config.blocks_url and not (config.blocks_listen and re.fullmatch(_BLOCKS_URL, config.blocks_url)):
         raise MalformedError(
             Reason.MALFORMED,
             f"{CONFIG_NAME}: blocks_url must say how callers reach blocks_listen",
             expected="both settings, such as http://coordinator.example.org:7410 and 0.0.0.0:7410",
-            actual=url[:80],
+            actual=config.blocks_url[:80],
         )
-    return {"blocks_listen": listen, "blocks_url": url}
-
-
-def _optional_address(fields: Fields, name: str) -> str:
-    text = fields.text(name, max_length=300, allow_empty=True) if name in fields else ""
-    if text:
-        parse_address(text, f"{CONFIG_NAME}: {name}")
-    return text
+    if bool(config.ledger_tls_certificate) != bool(config.ledger_tls_key):
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{CONFIG_NAME}: set both the ledger's TLS certificate and its key, or neither",
+            expected="both of ledger_tls_certificate and ledger_tls_key",
+        )
+    if config.drills.schedule and not config.drills.key:
+        raise MalformedError(
+            Reason.MALFORMED, f"{CONFIG_NAME}: scheduled drills need a canary key", expected="drills.key"
+        )
+    return config
 
 
 def check_names(name: str, cluster: str) -> None:
@@ -299,31 +278,9 @@ def check_names(name: str, cluster: str) -> None:
 
 
 def render_config(config: CoordinatorConfig) -> str:
-    """The text of coordinator.toml. All values were checked, so none needs escaping."""
-    return (
-        "# A keyquorum coordinator. It holds no key of any job. Back it up with `keyquorum-coordinator backup`.\n"
-        f'name = "{config.name}"\n'
-        f'cluster = "{config.cluster}"\n'
-        f'listen = "{config.listen}"\n'
-        f'metrics_listen = "{config.metrics_listen}"\n'
-        f'database = "{config.database}"\n'
-        f'store = "{config.store}"\n'
-        f'roster = "{config.roster}"\n'
-        f'operators = "{config.operators}"\n'
-        f'bulletins = "{config.bulletins}"\n'
-        f'policy_signers = "{config.policy_signers}"\n'
-        f'tls_certificate = "{config.tls_certificate}"\n'
-        f'tls_key = "{config.tls_key}"\n'
-        f'clients_ca = "{config.clients_ca}"\n'
-        f'clients_ca_key = "{config.clients_ca_key}"\n'
-        f'log_key = "{config.log_key}"\n'
-        f'ledger_listen = "{config.ledger_listen}"\n'
-        f'ledger_database = "{config.ledger_database}"\n'
-        f'ledger_checkpoint = "{config.ledger_checkpoint}"\n'
-        f'ledger_tiles = "{config.ledger_tiles}"\n'
-        f"worker_timeout = {config.worker_timeout}\n"
-        f"max_open_jobs_per_owner = {config.max_open_jobs_per_owner}\n"
-    ) + "".join(f'{name} = "{at}"\n' for name in _OPTIONAL_LISTENERS if (at := getattr(config, name)))
+    """The text of coordinator.toml, without the table ``[drills]``."""
+    heading = "# A keyquorum coordinator. It holds no key of any job. Back it up with `keyquorum-coordinator backup`.\n"
+    return "".join([heading, *toml_lines(config)])
 
 
 def load_trust(config: CoordinatorConfig, now: int, clock: Callable[[], float] = time.time) -> Trust:

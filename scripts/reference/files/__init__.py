@@ -1,5 +1,6 @@
 """A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
 
+from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_custodian.config import CustodianConfig
 from scripts.reference.declaration import declared_file
 from scripts.reference.files import (
@@ -8,7 +9,6 @@ from scripts.reference.files import (
     cluster,
     collateral,
     controls,
-    coordinator,
     gateway,
     job,
     pipeline,
@@ -23,7 +23,7 @@ FILES = (
     cluster.FILE,
     collateral.FILE,
     controls.FILE,
-    coordinator.FILE,
+    declared_file("coordinator.toml", "configuration.md", CoordinatorConfig),
     declared_file("custodian.toml", "configuration.md", CustodianConfig),
     gateway.FILE,
     job.FILE,
