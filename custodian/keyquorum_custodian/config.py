@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias
 from keyquorum_core.encoding import names
 from keyquorum_core.encoding.setting_fields import (
     RARE,
-    TABLE,
     integer,
-    list_of,
     path_text,
     read_table,
+    tables,
     text,
     texts,
     toml_lines,
@@ -148,7 +147,7 @@ class CustodianConfig:
     """Seconds that running requests may take at shutdown."""
     pkcs11_module: Annotated[str, text(4096, allow_empty=True).then(check_module)] = ""
     """The absolute path of the library for the hardware module that seals the keystore."""
-    attestation_services: Annotated[_Services, list_of(TABLE._replace(table=_service_class), _services)] = ()
+    attestation_services: Annotated[_Services, tables(_service_class).read_by(_services)] = ()
     waiting_period: Annotated[int, integer(1, 366 * _DAY)] = 7 * _DAY
     """Seconds for which a [change waits in public](../spec/changes.md#waiting-periods)."""
     connect_to: Annotated[tuple[str, ...], texts(_MAX_CONNECT_TO, max_length=300).then(check_connect_to), RARE] = ()

@@ -1,26 +1,9 @@
 """Reads worker.toml: the worker's name, the coordinator and operators it trusts, and its sources of evidence.
 
-Unknown members are refused. Paths are relative to the file's folder::
-
-    name = "gpu-1"
-    cluster = "demo"
-    coordinator = "127.0.0.1:7400"
-    coordinator_name = "main"
-    roster = "roster.json"
-    operators = "operators.json"
-    tls_certificate = "gpu-1-cert.pem"
-    tls_key = "gpu-1-key.pem"
-    # scratch = "/mnt/job-memory"      folder for the jobs' private folders; default: shared memory
-
-    [sev-snp]
-    # endorsements = "endorsements"    DER or PEM files, if the host gives the guest none
-    # vmpl = 2                         if the guest does not run at VMPL 0
-
-    [nvidia-gpu]
-    endorsements = "gpu"               RIMs (.xml, .swidtag) and OCSP responses (.der, .ocsp)
+Unknown settings are refused. Paths are relative to the file's folder.
 
 Each kind of evidence has a section. At least one other than ``[nvidia-gpu]`` and ``[service-tokens]`` is required.
-docs/reference/configuration.md lists all members.
+The class of each source of evidence declares its settings in ``section``.
 """
 
 from __future__ import annotations
@@ -31,9 +14,21 @@ from dataclasses import dataclass, field
 from importlib import import_module
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
+from typing import Annotated, Any
 
 from keyquorum_core.attestation.evidence import SERVICE_TOKENS
 from keyquorum_core.encoding import names
+from keyquorum_core.encoding.setting_fields import (
+    INTEGER,
+    TEXT,
+    TEXTS,
+    bad_setting,
+    matching,
+    path,
+    section,
+    take_values,
+    text,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
@@ -48,104 +43,21 @@ from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
 CONFIG_NAME = "worker.toml"
-_SECTIONS = ("development", *EVIDENCE_TYPES, SERVICE_TOKENS)
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerConfig:
-    """The contents of worker.toml, with absolute paths."""
-
-    name: str
-    cluster: str
-    coordinator: str
-    coordinator_name: str
-    roster: Path
-    operators: Path
-    tls_certificate: Path
-    tls_key: Path
-    scratch: Path | None
-    sources: tuple[Callable[[], EvidenceSource], ...]
-    """Functions that each create one source of evidence. They raise its error if it cannot work on this machine."""
-    cache: Path = Path("cache")
-    cache_mib: int = 10240
-    """The limit for the ciphertext of data sets in the folder ``cache``."""
-    region: str = ""
-    """Where this machine is. The coordinator uses it to choose jobs; custodians use their own inventory."""
-    egress_networks: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Private networks in which the destinations of jobs may be."""
-    nodes: NetworkSettings = field(default_factory=NetworkSettings)
-    """How the ranks of a job on several machines reach this one."""
-    other_coordinators: tuple[tuple[str, str], ...] = ()
-    """The names and addresses of coordinators at which channels also wait for callers."""
-
-
-def load_config(directory: Path) -> WorkerConfig:
-    """Read ``directory``/worker.toml. Raises :class:`MalformedError` or :class:`UnavailableError`."""
-    base = directory.absolute()
-    data = read_bytes(base / CONFIG_NAME, "the worker's configuration")
-    fields = parse_toml(data, CONFIG_NAME)
-
-    def path(members: Fields, name: str) -> Path:
-        return base / members.text(name, max_length=4096)
-
-    sections = [name for name in _SECTIONS if name in fields]
-    if not sections or {"development", "sev-snp"} <= set(sections):
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"{CONFIG_NAME} has no valid set of evidence sections",
-            expected=f"one or more of [{'], ['.join(_SECTIONS)}], but not [development] together with [sev-snp]",
-            actual=", ".join(sections) or "none",
-        )
-    config = WorkerConfig(
-        name=fields.text("name", max_length=64),
-        cluster=fields.text("cluster", max_length=64),
-        coordinator=(coordinator := fields.text("coordinator")),
-        coordinator_name=fields.text("coordinator_name", max_length=64),
-        roster=path(fields, "roster"),
-        operators=path(fields, "operators"),
-        tls_certificate=path(fields, "tls_certificate"),
-        tls_key=path(fields, "tls_key"),
-        cache=path(fields, "cache") if "cache" in fields else base / "cache",
-        cache_mib=fields.integer("cache_mib") if "cache_mib" in fields else 10240,
-        scratch=path(fields, "scratch") if "scratch" in fields else None,
-        sources=tuple(_source(name, fields.object(name), base) for name in sections),
-        region=fields.text("region", max_length=32) if "region" in fields else "",
-        egress_networks=_networks(fields, "egress_networks"),
-        nodes=NetworkSettings.read(fields.object("nodes") if "nodes" in fields else None, coordinator),
-        other_coordinators=_coordinators(fields, "other_coordinators"),
-    )
-    fields.done()
-    names.check(names.PRINCIPAL, config.name, "worker name")
-    names.check(names.PRINCIPAL, config.coordinator_name, "coordinator name")
-    names.check(names.CLUSTER, config.cluster, "cluster name")
-    return config
-
-
-def _source(name: str, section: Fields, base: Path) -> Callable[[], EvidenceSource]:
-    """Reads one section of evidence. Each vendor's module lists its classes in ``SOURCES``."""
-    if name == "development":
-        return DevelopmentPlatform.from_section(section, base)
-    if name == SERVICE_TOKENS:
-        return ServiceTokens.from_section(section, base)
-    module = import_module(f"keyquorum_gpu_worker.evidence.{EVIDENCE_TYPES[name].package}")
-    source: Callable[[], EvidenceSource]
-    (source,) = (each.from_section(section, base) for each in module.SOURCES if each.type == name)
-    return source
+SECTIONS = ("development", *EVIDENCE_TYPES, SERVICE_TOKENS)
 
 
 def _coordinators(fields: Fields, name: str) -> tuple[tuple[str, str], ...]:
-    found = []
-    for entry in fields.texts(name, max_items=16) if name in fields else ():
+    coordinators = []
+    for entry in fields.texts(name, max_items=16):
         coordinator, _, address = entry.partition("=")
         if not (names.PRINCIPAL.fullmatch(coordinator) and address.rpartition(":")[2].isdigit()):
-            message = f"{CONFIG_NAME}: bad field {name!r}"
-            raise MalformedError(Reason.MALFORMED, message, expected="NAME=HOST:PORT", actual=entry[:100])
-        found.append((coordinator, address))
-    return tuple(found)
+            raise bad_setting(fields, name, "NAME=HOST:PORT", entry)
+        coordinators.append((coordinator, address))
+    return tuple(coordinators)
 
 
 def _networks(fields: Fields, name: str) -> tuple[IPv4Network | IPv6Network, ...]:
-    given = fields.texts(name, max_items=64) if name in fields else ()
+    given = fields.texts(name, max_items=64)
     try:
         return tuple(map(ip_network, given))
     except ValueError as error:
@@ -155,6 +67,82 @@ def _networks(fields: Fields, name: str) -> tuple[IPv4Network | IPv6Network, ...
             expected="networks such as 10.1.0.0/16",
             actual=str(error),
         ) from None
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerConfig:
+    """The settings in worker.toml, with absolute paths."""
+
+    name: Annotated[str, matching(names.PRINCIPAL, "worker name")]
+    """As in its certificate."""
+    cluster: Annotated[str, matching(names.CLUSTER, "cluster name")]
+    """As in its certificate."""
+    coordinator: Annotated[str, TEXT]
+    """The coordinator's host:port."""
+    coordinator_name: Annotated[str, matching(names.PRINCIPAL, "coordinator name")]
+    """The coordinator's name."""
+    roster: Annotated[Path, path()]
+    """As for a [custodian](#custodiantoml)."""
+    operators: Annotated[Path, path()]
+    """As for a [custodian](#custodiantoml)."""
+    tls_certificate: Annotated[Path, path()]
+    """The worker's identity at the coordinator."""
+    tls_key: Annotated[Path, path()]
+    """The worker's identity at the coordinator."""
+    scratch: Annotated[Path | None, path().if_absent(None)]
+    """The folder for jobs' plaintext. It must be in memory or encrypted. Default: shared memory."""
+    sources: tuple[Callable[[], EvidenceSource], ...]
+    """Functions that each create one source of evidence. They raise its error if it cannot work on this machine."""
+    cache: Annotated[Path, path()] = Path("cache")
+    """A folder for the ciphertext of data sets, for this worker alone; it need not be trusted."""
+    cache_mib: Annotated[int, INTEGER] = 10240
+    """The limit of that folder; 1 GiB of the disk stays free."""
+    region: Annotated[str, text(32)] = ""
+    """The worker's region, for the [queue](../guides/owner/queue.md). Custodians use their own inventory. Default:
+    learned from the custodians."""
+    egress_networks: Annotated[tuple[IPv4Network | IPv6Network, ...], TEXTS.read_by(_networks)] = ()
+    """Private addresses that jobs' destinations may have, such as ``10.1.0.0/16``; never those of a cloud's own
+    services."""
+    nodes: Annotated[NetworkSettings, section(NetworkSettings)] = field(default_factory=NetworkSettings)
+    other_coordinators: Annotated[tuple[tuple[str, str], ...], TEXTS.read_by(_coordinators)] = ()
+    """``NAME=HOST:PORT`` of coordinators with another address. [Executors and users of
+    services](../guides/coordinator/coordinator.md#several-coordinators) then reach this machine there too."""
+
+
+def load_config(directory: Path) -> WorkerConfig:
+    """Read ``directory``/worker.toml. Raises :class:`MalformedError` or :class:`UnavailableError`."""
+    base = directory.absolute()
+    data = read_bytes(base / CONFIG_NAME, "the worker's configuration")
+    fields = parse_toml(data, CONFIG_NAME)
+    sections = [name for name in SECTIONS if name in fields]
+    if not sections or {"development", "sev-snp"} <= set(sections):
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{CONFIG_NAME} has no valid set of evidence sections",
+            expected=f"one or more of [{'], ['.join(SECTIONS)}], but not [development] together with [sev-snp]",
+            actual=", ".join(sections) or "none",
+        )
+    values = take_values(WorkerConfig, fields, base)
+    values["nodes"] = NetworkSettings.read(values.get("nodes"), values["coordinator"])
+    return WorkerConfig(**values, sources=_sources(fields, base))
+
+
+def source_class(name: str) -> Any:
+    """The class of the source with this section. Each vendor's module lists its classes in ``SOURCES``."""
+    if name == "development":
+        return DevelopmentPlatform
+    if name == SERVICE_TOKENS:
+        return ServiceTokens
+    module = import_module(f"keyquorum_gpu_worker.evidence.{EVIDENCE_TYPES[name].package}")
+    (source,) = (source for source in module.SOURCES if source.type == name)
+    return source
+
+
+def _sources(fields: Fields, base: Path) -> tuple[Callable[[], EvidenceSource], ...]:
+    """Reads the sections of evidence, and refuses all fields that are left."""
+    makers = tuple(source_class(name).from_section(fields.object(name), base) for name in SECTIONS if name in fields)
+    fields.done()
+    return makers
 
 
 def load_tls(config: WorkerConfig) -> TlsFiles:
@@ -175,9 +163,7 @@ def load_roster(config: WorkerConfig, clock: Callable[[], float] = time.time, *,
 
 def sources_in(sections: bytes, directory: Path) -> Collection:
     """Like :func:`load_sources`, for TOML that has only evidence sections."""
-    fields = parse_toml(sections, "the evidence sections")
-    makers = [_source(name, fields.object(name), directory) for name in _SECTIONS if name in fields]
-    fields.done()
+    makers = _sources(parse_toml(sections, "the evidence sections"), directory)
     return Collection([make() for make in makers])
 
 

@@ -95,6 +95,15 @@ def declared_file(name: str, page: str, *declarations: type, first_table: str = 
     return File(name, page, tables, Path(inspect.getfile(declarations[0])).resolve().relative_to(ROOT).as_posix())
 
 
+def with_sections(file: File, table: str, sections: Mapping[str, type]) -> File:
+    """Adds a table for sections that the file's class does not name, because other modules bring them."""
+    rows: list[Members] = []
+    for name, declaration in sections.items():
+        for _, row in _rows(declaration, f"{name}.", table):
+            _add_row(rows, row)
+    return replace(file, tables={**file.tables, table: rows})
+
+
 def _add_row(rows: list[Members], new: Members) -> None:
     """Settings that differ only in their names share a row."""
     for index, row in enumerate(rows):

@@ -140,6 +140,11 @@ def texts(max_items: int, min_items: int = 0, max_length: int = 256) -> Setting:
     )
 
 
+def items(kind: Setting, max_items: int, min_items: int = 0) -> Setting:
+    """A list of this kind, whose items the caller checks."""
+    return kind.read_by(lambda fields, name: fields.list(name, max_items=max_items, min_items=min_items))
+
+
 def choice(*choices: str) -> Setting:
     def read(fields: Fields, name: str) -> object:
         value = fields.raw(name, "string")
@@ -176,9 +181,12 @@ def inline(declaration: type) -> Setting:
     )
 
 
-def list_of(kind: Setting, read: Reader) -> Setting:
-    """A list of tables of this kind. ``read`` reads the whole list."""
-    return TABLES._replace(read=read, table=kind.table, step="[]")
+def tables(declaration: Callable[[], type]) -> Setting:
+    """A list of tables with the settings of the class that ``declaration`` returns, which it may have to import.
+
+    It needs ``read_by`` or :func:`items`.
+    """
+    return TABLES._replace(table=declaration, step="[]")
 
 
 def by_name(kind: Setting, read: Reader) -> Setting:
@@ -206,7 +214,7 @@ def _declared(declaration: type) -> tuple[Declared, ...]:
     settings = []
     for owner in reversed(declaration.__mro__):
         # Unlike get_type_hints, this leaves an alias in quotation marks alone, so its type need not be imported.
-        for attribute, hint in get_annotations(owner, eval_str=True).items():
+        for attribute, hint in get_annotations(owner, locals={}, eval_str=True).items():
             annotations = getattr(hint, "__metadata__", ())
             kind = next((annotation for annotation in annotations if isinstance(annotation, Setting)), None)
             if kind is None:

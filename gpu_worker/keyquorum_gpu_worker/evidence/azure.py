@@ -11,13 +11,14 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
 from keyquorum_core.attestation.azure.evidence import PCRS, AzureEvidence
 from keyquorum_core.attestation.azure.hcl import AZ_SNP, AZ_TDX, HclReport, parse_hcl
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.formats import base64url
 from keyquorum_core.attestation.tpm2.verify import qualifying_data
+from keyquorum_core.encoding.setting_fields import TEXT, path, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import duration
@@ -25,13 +26,18 @@ from keyquorum_gpu_worker.evidence.external import ask, read_url
 from keyquorum_gpu_worker.evidence.sev_snp import endorsements_for
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 from keyquorum_gpu_worker.evidence.tdx import cut_quote, read_collateral
-from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
-from keyquorum_gpu_worker.evidence.tss import DEFAULT_TCTI, Tss, read_nv
+from keyquorum_gpu_worker.evidence.tpm2 import Tpm2, TpmSection
+from keyquorum_gpu_worker.evidence.tss import Tss, read_nv
 from keyquorum_runtime.system.logs import logger
 
 _METADATA = "http://169.254.169.254"
 _REPORT_INDEX, _USER_DATA_INDEX, _AK_HANDLE = 0x01400001, 0x01400002, 0x81000003
 _MAX_TEXT = 128 << 10
+
+
+class _VmSection(TpmSection):
+    metadata: Annotated[str, TEXT.read_by(read_url)] = _METADATA
+    """The URL of Azure's metadata service."""
 
 
 @dataclass(frozen=True)
@@ -46,12 +52,8 @@ class AzureVm:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @classmethod
-    def from_section(cls, section: Fields, base: Path) -> AzureVm:
-        return cls(
-            Tss(section.text("tcti") if "tcti" in section else DEFAULT_TCTI),
-            read_url(section, "metadata").rstrip("/") if "metadata" in section else _METADATA,
-            base / section.text("event_log", max_length=4096) if "event_log" in section else None,
-        )
+    def of(cls, settings: _VmSection) -> AzureVm:
+        return cls(Tss(settings.tcti), settings.metadata.rstrip("/"), settings.event_log)
 
     def ask(self, path: str, body: dict[str, str] | None = None) -> Fields:
         return ask("Azure's metadata service", self.metadata + path, {"Metadata": "true"}, body)
@@ -96,11 +98,17 @@ class AzureVm:
             return tpm.nv_define_space(b"", library.TPM2B_NV_PUBLIC(nvPublic=public))
 
 
+class _SnpSection(_VmSection):
+    endorsements: Annotated[Path | None, path()] = None
+    """A folder with the VCEK or VLEK, ASK, ARK and CRL. The host's are added."""
+
+
 @dataclass(frozen=True)
 class AzureSnp:
     """The evidence of a VM with SEV-SNP. Azure's certificates are added to the files in ``endorsements``."""
 
     type: ClassVar[str] = AZ_SNP
+    section: ClassVar[object] = _SnpSection
     development: ClassVar[bool] = False
 
     vm: AzureVm
@@ -109,10 +117,9 @@ class AzureSnp:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], AzureSnp]:
         """``[az-snp-vtpm]`` of worker.toml."""
-        vm = AzureVm.from_section(section, base)
-        endorsements = base / section.text("endorsements", max_length=4096) if "endorsements" in section else None
-        section.done()
-        return lambda: cls(vm, endorsements)
+        settings = read_table(_SnpSection, section, base)
+        vm = AzureVm.of(settings)
+        return lambda: cls(vm, settings.endorsements)
 
     def collect(self, binding: Binding) -> EvidenceItem:
         hcl = self.vm.report(self.type, binding.report_data)
@@ -128,11 +135,17 @@ class AzureSnp:
             return []
 
 
+class _TdxSection(_VmSection):
+    collateral: Annotated[Path | None, path()] = None
+    """The [collateral from Intel](../spec/evidence-tdx.md) as JSON, read again for each job."""
+
+
 @dataclass(frozen=True)
 class AzureTdx:
     """The evidence of a VM with TDX."""
 
     type: ClassVar[str] = AZ_TDX
+    section: ClassVar[object] = _TdxSection
     development: ClassVar[bool] = False
 
     vm: AzureVm
@@ -141,10 +154,9 @@ class AzureTdx:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], AzureTdx]:
         """``[az-tdx-vtpm]`` of worker.toml."""
-        vm = AzureVm.from_section(section, base)
-        collateral = base / section.text("collateral", max_length=4096) if "collateral" in section else None
-        section.done()
-        return lambda: cls(vm, collateral)
+        settings = read_table(_TdxSection, section, base)
+        vm = AzureVm.of(settings)
+        return lambda: cls(vm, settings.collateral)
 
     def collect(self, binding: Binding) -> EvidenceItem:
         collateral = read_collateral(self.collateral)

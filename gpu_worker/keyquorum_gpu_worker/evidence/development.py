@@ -4,15 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from keyquorum_core.attestation.development import DevelopmentChip
 from keyquorum_core.attestation.evidence import EvidenceItem
+from keyquorum_core.encoding.setting_fields import SettingsTable, path, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 
 _MEASUREMENT_BYTES = 48
+
+
+class _Section(SettingsTable):
+    dir: Annotated[Path, path()]
+    """A simulated chip in place of ``[sev-snp]``. It proves nothing."""
 
 
 class DevelopmentPlatform:
@@ -23,6 +29,7 @@ class DevelopmentPlatform:
     """
 
     type: ClassVar[str] = "sev-snp"
+    section: ClassVar[object] = _Section
     development: ClassVar[bool] = True
 
     def __init__(self, chip: DevelopmentChip, measurement: bytes) -> None:
@@ -32,9 +39,8 @@ class DevelopmentPlatform:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], DevelopmentPlatform]:
         """``[development]`` of worker.toml."""
-        folder = base / section.text("dir", max_length=4096)
-        section.done()
-        return lambda: cls.load(folder)
+        settings = read_table(_Section, section, base)
+        return lambda: cls.load(settings.dir)
 
     @classmethod
     def load(cls, directory: Path) -> DevelopmentPlatform:

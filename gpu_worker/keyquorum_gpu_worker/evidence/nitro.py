@@ -13,11 +13,12 @@ import tempfile
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.formats import cbor
 from keyquorum_core.attestation.nitro.document import parse_document
+from keyquorum_core.encoding.setting_fields import SettingsTable, path, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.device import CharacterDevice, Ioctl, iowr, kernel_ioctl
@@ -30,10 +31,16 @@ _MESSAGE = struct.Struct("<QQQQ")  # struct nsm_raw: address and length of reque
 _WHAT = "the Nitro Security Module's answer"
 
 
+class _EnclaveSection(SettingsTable):
+    device: Annotated[Path, path(256)] = _DEVICE
+    """The enclave's security module."""
+
+
 class Nitro:
     """The evidence of this Nitro enclave."""
 
     type: ClassVar[str] = "nitro"
+    section: ClassVar[object] = _EnclaveSection
     development: ClassVar[bool] = False
     RAW: ClassVar[int] = iowr(0x0A, 0, _MESSAGE.size)
 
@@ -45,9 +52,8 @@ class Nitro:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], Nitro]:
         """``[nitro]`` of worker.toml."""
-        device = base / section.text("device") if "device" in section else _DEVICE
-        section.done()
-        return lambda: cls(device)
+        settings = read_table(_EnclaveSection, section, base)
+        return lambda: cls(settings.device)
 
     def collect(self, binding: Binding) -> EvidenceItem:
         answer = self._exchange(attestation_request(binding.report_data, binding.challenge))
@@ -89,10 +95,16 @@ class Nitro:
         return answer.raw[:length]
 
 
+class _TpmSection(SettingsTable):
+    program: Annotated[Path | None, path()] = None
+    """AWS's program for attestation. Default: ``nitro-tpm-attest``."""
+
+
 class NitroTpm:
     """The evidence of this EC2 instance. AWS's program ``nitro-tpm-attest`` gets it with a TPM command of its own."""
 
     type: ClassVar[str] = "nitro-tpm"
+    section: ClassVar[object] = _TpmSection
     development: ClassVar[bool] = False
 
     def __init__(self, program: str) -> None:
@@ -102,9 +114,8 @@ class NitroTpm:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], NitroTpm]:
         """``[nitro-tpm]`` of worker.toml."""
-        program = str(base / section.text("program", max_length=4096)) if "program" in section else "nitro-tpm-attest"
-        section.done()
-        return lambda: cls(program)
+        settings = read_table(_TpmSection, section, base)
+        return lambda: cls(str(settings.program or "nitro-tpm-attest"))
 
     def collect(self, binding: Binding) -> EvidenceItem:
         command = [self._program]

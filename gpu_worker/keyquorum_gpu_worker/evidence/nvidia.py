@@ -16,12 +16,13 @@ import importlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
 from keyquorum_core.attestation.evidence import NVIDIA_GPU, EvidenceItem
 from keyquorum_core.attestation.nvidia.certificates import read_certificates
 from keyquorum_core.attestation.nvidia.evidence import MAX_GPUS, GpuEvidence, NvidiaSettings, ShownGpu
 from keyquorum_core.attestation.nvidia.report import SIGNATURE_BYTES, parse_exchange
+from keyquorum_core.encoding.setting_fields import SettingsTable, path, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_gpu_worker.evidence.nvswitch import NSCQ, read_switches
@@ -32,11 +33,19 @@ _ENVIRONMENTS = {0: "unavailable", 1: "simulation", 2: "production"}
 _MULTI_GPU = {0: "none", 1: "protected-pcie", 2: "nvlink-encryption"}
 
 
+class _Section(SettingsTable):
+    endorsements: Annotated[Path | None, path()] = None
+    """A folder with RIMs (``.xml``, ``.swidtag``) and OCSP responses (``.der``, ``.ocsp``)."""
+    nscq: Annotated[Path | None, path()] = None
+    """``libnvidia-nscq``, for NVSwitches. Default: the system's."""
+
+
 class NvidiaGpus:
     """The evidence of all GPUs of this machine, in one item. ``nvml`` is the module ``pynvml``. By default, it is
     imported when it is needed. ``nscq`` is the library for the switches, which are added in protected PCIe mode."""
 
     type: ClassVar[str] = NVIDIA_GPU
+    section: ClassVar[object] = _Section
     development: ClassVar[bool] = False
 
     def __init__(self, endorsements: Path | None, nvml: Any = None, nscq: str = NSCQ) -> None:
@@ -47,10 +56,8 @@ class NvidiaGpus:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], NvidiaGpus]:
         """``[nvidia-gpu]`` of worker.toml."""
-        endorsements = base / section.text("endorsements", max_length=4096) if "endorsements" in section else None
-        nscq = str(base / section.text("nscq", max_length=4096)) if "nscq" in section else NSCQ
-        section.done()
-        return lambda: cls(endorsements, nscq=nscq)
+        settings = read_table(_Section, section, base)
+        return lambda: cls(settings.endorsements, nscq=str(settings.nscq or NSCQ))
 
     def collect(self, binding: Binding) -> EvidenceItem:
         advice = "Save the RIMs for the driver and the VBIOS from NVIDIA's RIM service there, and OCSP responses (DER)."

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import ClassVar
+from typing import Annotated, ClassVar
 from urllib.parse import urlsplit
 
 from keyquorum_core.attestation.azure.evidence import AzureEvidence
@@ -21,6 +21,7 @@ from keyquorum_core.attestation.formats.jwt import MAX_TOKEN, WebToken
 from keyquorum_core.attestation.formats.reference_fields import bad, one_of
 from keyquorum_core.attestation.services import MAX_SERVICES, TYPES
 from keyquorum_core.attestation.unverified_hardware import hardware_item
+from keyquorum_core.encoding.setting_fields import TABLES, SettingsTable, items, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.evidence.external import ask, read_url, run
@@ -33,12 +34,19 @@ GetToken = Callable[[EvidenceItem, bytes, Binding], str]
 """Takes a ``sev-snp`` or ``tdx`` item, the claims of Azure's paravisor (empty elsewhere), and the binding."""
 
 
+class _Section(SettingsTable):
+    services: Annotated[list[object], items(TABLES, MAX_SERVICES, min_items=1)]
+    """[Attestation services](../spec/evidence-services.md#configuration): ``api`` with ``url`` and ``api_key_file``, or
+    with ``program``."""
+
+
 @dataclass(frozen=True)
 class ServiceTokens:
     """The tokens of the configured services. If a service fails, its token is left out: the custodians that do not
     require it may be a quorum."""
 
     type: ClassVar[str] = SERVICE_TOKENS
+    section: ClassVar[object] = _Section
     development: ClassVar[bool] = False
 
     services: tuple[GetToken, ...]
@@ -46,9 +54,8 @@ class ServiceTokens:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], ServiceTokens]:
         """``[service-tokens]`` of worker.toml."""
-        listed = section.list("services", min_items=1, max_items=MAX_SERVICES)
-        section.done()
-        return partial(cls, tuple(_service(Fields(each, _WHAT), base) for each in listed))
+        settings = read_table(_Section, section, base)
+        return partial(cls, tuple(_service(Fields(service, _WHAT), base) for service in settings.services))
 
     def collect(self, binding: Binding) -> EvidenceItem:
         item = next((each for each in binding.items if each.type in TYPES), None)

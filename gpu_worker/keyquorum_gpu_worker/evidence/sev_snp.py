@@ -12,11 +12,12 @@ import time
 import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.sev_snp.report import REPORT_BYTES
 from keyquorum_core.attestation.sev_snp.selection import select_endorsements
+from keyquorum_core.encoding.setting_fields import SettingsTable, integer, path, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_gpu_worker.evidence.device import CharacterDevice, Ioctl, iowr, kernel_ioctl
@@ -113,10 +114,22 @@ class SnpDevice:
         )
 
 
+class _Section(SettingsTable):
+    endorsements: Annotated[Path | None, path()] = None
+    """A folder with the VCEK or VLEK, ASK, ARK and CRL. The host's are added."""
+    vmpl: Annotated[int | None, integer(0, 3)] = None
+    """If the guest does not run at VMPL 0."""
+    report_dir: Annotated[Path, path(256)] = TsmReports.DEFAULT_ROOT
+    """The kernel's interface for reports."""
+    device: Annotated[Path, path(256)] = _DEVICE
+    """The device, for kernels without that interface."""
+
+
 class SevSnp:
     """The SEV-SNP evidence of this guest, from configfs-tsm if the kernel has it, or else from the device."""
 
     type: ClassVar[str] = "sev-snp"
+    section: ClassVar[object] = _Section
     development: ClassVar[bool] = False
 
     def __init__(
@@ -135,12 +148,13 @@ class SevSnp:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], SevSnp]:
         """``[sev-snp]`` of worker.toml."""
-        root = base / section.text("report_dir") if "report_dir" in section else TsmReports.DEFAULT_ROOT
-        device = base / section.text("device") if "device" in section else _DEVICE
-        endorsements = base / section.text("endorsements", max_length=4096) if "endorsements" in section else None
-        vmpl = section.integer("vmpl", 0, 3) if "vmpl" in section else None
-        section.done()
-        return lambda: cls(TsmReports("sev_guest", root), SnpDevice(device), endorsements=endorsements, vmpl=vmpl)
+        settings = read_table(_Section, section, base)
+        return lambda: cls(
+            TsmReports("sev_guest", settings.report_dir),
+            SnpDevice(settings.device),
+            endorsements=settings.endorsements,
+            vmpl=settings.vmpl,
+        )
 
     def collect(self, binding: Binding) -> EvidenceItem:
         if not self._tsm.exists and not self._device.exists:

@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import ClassVar, Protocol
+from typing import Annotated, ClassVar, Protocol
 
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.tdx.event_log import MAX_EVENT_LOG_BYTES
 from keyquorum_core.attestation.tdx.quote import MAX_COLLATERAL_BYTES
 from keyquorum_core.attestation.tdx.runtime_log import MAX_AREA_BYTES, joined_log
+from keyquorum_core.encoding.setting_fields import SettingsTable, integer, path, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.device import CharacterDevice, Ioctl, iowr, kernel_ioctl
@@ -78,11 +79,27 @@ class TdxDevice:
         return report
 
 
+class _Section(SettingsTable):
+    report_dir: Annotated[Path, path(256)] = TsmReports.DEFAULT_ROOT
+    """The kernel's interface for reports."""
+    device: Annotated[Path, path(256)] = _DEVICE
+    """The device, for kernels without that interface."""
+    collateral: Annotated[Path | None, path()] = None
+    """The [collateral from Intel](../spec/evidence-tdx.md) as JSON, read again for each job."""
+    event_log: Annotated[Path | None, path()] = None
+    """The firmware's log: ``/sys/firmware/acpi/tables/data/CCEL``."""
+    runtime_log: Annotated[Path | None, path()] = None
+    """dstack's or CoCo's events for RTMR3."""
+    quoting_port: Annotated[int, integer(1, 0xFFFFFFFE)] = 0
+    """The vsock port of the host's quote generation service, for kernels without configfs-tsm."""
+
+
 class Tdx:
     """The TDX evidence of this guest, from configfs-tsm if the kernel has it, or else from the device and a quoting
     service."""
 
     type: ClassVar[str] = "tdx"
+    section: ClassVar[object] = _Section
     development: ClassVar[bool] = False
     EVENT_LOG: ClassVar[Path] = Path("/sys/firmware/acpi/tables/data/CCEL")
 
@@ -106,22 +123,16 @@ class Tdx:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], Tdx]:
         """``[tdx]`` of worker.toml."""
-        root = base / section.text("report_dir") if "report_dir" in section else TsmReports.DEFAULT_ROOT
-        device = base / section.text("device") if "device" in section else _DEVICE
-        collateral = base / section.text("collateral", max_length=4096) if "collateral" in section else None
-        quoting = QuotingService(section.integer("quoting_port", 1, 0xFFFFFFFE)) if "quoting_port" in section else None
-        event_log = base / section.text("event_log", max_length=4096) if "event_log" in section else None
-        runtime_log = base / section.text("runtime_log", max_length=4096) if "runtime_log" in section else None
-        section.done()
-        if runtime_log is not None and event_log is None:
+        settings = read_table(_Section, section, base)
+        if settings.runtime_log is not None and settings.event_log is None:
             raise MalformedError(Reason.MALFORMED, "worker.toml: runtime_log in [tdx] needs event_log")
         return lambda: cls(
-            TsmReports("tdx_guest", root),
-            TdxDevice(device),
-            collateral,
-            quoting=quoting,
-            event_log=event_log,
-            runtime_log=runtime_log,
+            TsmReports("tdx_guest", settings.report_dir),
+            TdxDevice(settings.device),
+            settings.collateral,
+            quoting=QuotingService(settings.quoting_port) if settings.quoting_port else None,
+            event_log=settings.event_log,
+            runtime_log=settings.runtime_log,
         )
 
     def collect(self, binding: Binding) -> EvidenceItem:

@@ -10,12 +10,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.formats.tcg_event_log import MAX_EVENT_LOG_BYTES
 from keyquorum_core.attestation.tpm2.structures import HASHES, HashAlgorithm, hash_by_name
 from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, qualifying_data, verify_parsed
+from keyquorum_core.encoding.setting_fields import LIST, TEXT, SettingsTable, path, read_table, text
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded
@@ -29,10 +30,52 @@ _PCRS_A_READ = 8  # the most digests in a TPML_DIGEST, which a TPM returns at on
 _HANDLE = re.compile(r"0x81[0-9a-f]{6}", re.ASCII)
 
 
+def persistent_handle(section: Fields, name: str = "ak_handle") -> int:
+    """Read the handle of a key, which is 0x81 and six hex digits. Raises :class:`MalformedError`."""
+    handle = section.text(name, max_length=10)
+    if not _HANDLE.fullmatch(handle):
+        raise _bad(name, "a persistent handle, such as 0x81010100", handle)
+    return int(handle, 16)
+
+
+def _bank(name: str) -> HashAlgorithm:
+    bank = hash_by_name(name)
+    if bank is None or not bank.strong:
+        raise _bad("bank", "sha256, sha384 or sha512", name)
+    return bank
+
+
+def _pcrs(section: Fields, name: str) -> list[int]:
+    listed = section.list(name, min_items=1, max_items=_PCRS)
+    pcrs = [pcr for pcr in listed if isinstance(pcr, int) and not isinstance(pcr, bool) and 0 <= pcr < _PCRS]
+    if len(set(pcrs)) != len(listed):
+        raise _bad(name, f"distinct PCRs out of 0 … {_PCRS - 1}", listed)
+    return pcrs
+
+
+class TpmSection(SettingsTable):
+    """The settings of every section of worker.toml whose evidence comes from a TPM."""
+
+    event_log: Annotated[Path | None, path()] = None
+    """The firmware's log: ``/sys/kernel/security/tpm0/binary_bios_measurements``."""
+    tcti: Annotated[str, TEXT] = DEFAULT_TCTI
+    """How to reach the TPM."""
+
+
+class _Section(TpmSection):
+    ak_handle: Annotated[int, TEXT.read_by(persistent_handle)]
+    """The persistent handle of the attestation key, such as ``"0x81010100"``."""
+    pcrs: Annotated[list[int], LIST.read_by(_pcrs)]
+    """Exactly the PCRs in the reference values, such as ``[0, 2, 4, 9]``."""
+    bank: Annotated[HashAlgorithm, text(16).then(_bank)] = SHA256
+    """The PCRs' hash. Default: ``sha256``."""
+
+
 class Tpm2:
     """The evidence of this machine's TPM."""
 
     type: ClassVar[str] = "tpm2"
+    section: ClassVar[object] = _Section
     development: ClassVar[bool] = False
     EVENT_LOG: ClassVar[Path] = Path("/sys/kernel/security/tpm0/binary_bios_measurements")
 
@@ -55,19 +98,10 @@ class Tpm2:
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], Tpm2]:
         """``[tpm2]`` of worker.toml."""
-        tcti = section.text("tcti") if "tcti" in section else DEFAULT_TCTI
-        handle = persistent_handle(section)
-        named = section.text("bank", max_length=16) if "bank" in section else SHA256.name
-        bank = hash_by_name(named)
-        if bank is None or not bank.strong:
-            raise _bad("bank", "sha256, sha384 or sha512", named)
-        pcrs = section.list("pcrs", min_items=1, max_items=_PCRS)
-        chosen = [each for each in pcrs if isinstance(each, int) and not isinstance(each, bool) and 0 <= each < _PCRS]
-        if len(set(chosen)) != len(pcrs):
-            raise _bad("pcrs", f"distinct PCRs out of 0 … {_PCRS - 1}", pcrs)
-        event_log = base / section.text("event_log", max_length=4096) if "event_log" in section else None
-        section.done()
-        return lambda: cls(Tss(tcti), handle, chosen, bank=bank, event_log=event_log)
+        settings = read_table(_Section, section, base)
+        return lambda: cls(
+            Tss(settings.tcti), settings.ak_handle, settings.pcrs, bank=settings.bank, event_log=settings.event_log
+        )
 
     def collect(self, binding: Binding) -> EvidenceItem:
         return EvidenceItem(self.type, self.quote(qualifying_data(binding.report_data)).to_bytes(), ())
@@ -137,14 +171,6 @@ class Tpm2:
 
     def _selection(self, pcrs: Sequence[int]) -> str:
         return f"{self._bank}:{','.join(map(str, pcrs))}"
-
-
-def persistent_handle(section: Fields) -> int:
-    """Read ``ak_handle`` of ``[tpm2]``, which is 0x81 and six hex digits. Raises :class:`MalformedError`."""
-    text = section.text("ak_handle", max_length=10)
-    if not _HANDLE.fullmatch(text):
-        raise _bad("ak_handle", "a persistent handle, such as 0x81010100", text)
-    return int(text, 16)
 
 
 def _bad(member: str, expected: str, actual: object) -> MalformedError:

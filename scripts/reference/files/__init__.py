@@ -2,7 +2,8 @@
 
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_custodian.config import CustodianConfig
-from scripts.reference.declaration import declared_file
+from keyquorum_gpu_worker.config import SECTIONS, WorkerConfig, source_class
+from scripts.reference.declaration import declared_file, with_sections
 from scripts.reference.files import (
     admission,
     agent,
@@ -14,7 +15,6 @@ from scripts.reference.files import (
     pipeline,
     profile,
     service,
-    worker,
 )
 
 FILES = (
@@ -30,5 +30,9 @@ FILES = (
     pipeline.FILE,
     profile.FILE,
     service.FILE,
-    worker.FILE,
+    with_sections(
+        declared_file("worker.toml", "configuration.md", WorkerConfig),
+        "evidence",
+        {name: source_class(name).section for name in SECTIONS},
+    ),
 )

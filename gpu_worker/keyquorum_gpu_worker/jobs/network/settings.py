@@ -7,7 +7,9 @@ import re
 import socket
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Annotated
 
+from keyquorum_core.encoding.setting_fields import integer, take_given, text
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -42,39 +44,35 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class NetworkSettings:
-    address: str = ""
-    """The IP address or name at which other workers reach this one. Empty means the one that leads to ``towards``."""
+    address: Annotated[str, text(253)] = ""
+    """The IP address or name at which the other workers of a job reach this one. ``KEYQUORUM_NODE_ADDRESS`` replaces
+    it. Default: the address that leads to the coordinator."""
     towards: str = "127.0.0.1"
     """The coordinator's host."""
-    ports: range = range(51820, 51884)
-    """Each rank takes the first free one of these UDP ports."""
-    mtu: int = 1420
-    silence_seconds: float = 30
-    """The link counts as cut when a rank was not heard for this long."""
+    ports: Annotated[range, text(11)] = range(51820, 51884)
+    """UDP ports; each running rank takes the first free one. ``KEYQUORUM_NODE_PORTS`` replaces it. Default:
+    ``"51820-51883"``."""
+    mtu: Annotated[int, integer(1280, 9000)] = 1420
+    """The largest packet inside the tunnel: the network's MTU minus 80."""
+    silence_seconds: Annotated[float, integer(3, 3600)] = 30
+    """After this time without a packet from another rank, the link counts as cut."""
     wanted: bool = False
     """Whether the admin has set something. Only then is it a fault if this machine cannot make such a network."""
 
     @staticmethod
     def read(section: Fields | None, coordinator: str) -> NetworkSettings:
         """The environment's variables come before the section. Raises :class:`MalformedError`."""
-        usual = NetworkSettings()
-        address, ports, mtu, silence = "", "", usual.mtu, usual.silence_seconds
+        given = {}
         if section is not None:
-            address = section.text("address", max_length=253) if "address" in section else ""
-            ports = section.text("ports", max_length=11) if "ports" in section else ""
-            mtu = section.integer("mtu", minimum=1280, maximum=9000) if "mtu" in section else mtu
-            if "silence_seconds" in section:
-                silence = section.integer("silence_seconds", minimum=3, maximum=3600)
+            given = take_given(NetworkSettings, section)
             section.done()
-        ports = os.environ.get(PORTS_VARIABLE) or ports
-        return NetworkSettings(
-            address=os.environ.get(ADDRESS_VARIABLE) or address,
-            towards=coordinator.rpartition(":")[0].strip("[]"),
-            ports=_ports(ports) if ports else usual.ports,
-            mtu=mtu,
-            silence_seconds=silence,
-            wanted=section is not None or bool(ports or os.environ.get(ADDRESS_VARIABLE)),
-        )
+        for name, variable in (("address", ADDRESS_VARIABLE), ("ports", PORTS_VARIABLE)):
+            if value := os.environ.get(variable):
+                given[name] = value
+        if "ports" in given:
+            given["ports"] = _ports(given["ports"])
+        towards = coordinator.rpartition(":")[0].strip("[]")
+        return NetworkSettings(**given, towards=towards, wanted=section is not None or bool(given))
 
     def own_address(self) -> IPv4Address | IPv6Address:
         """This may ask DNS, but sends nothing else. Raises :class:`OSError`."""
