@@ -27,7 +27,7 @@ from keyquorum.jobs.cancelling import cancel_job
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.folder import JobFolder, read_folder
 from keyquorum.jobs.folders.regions import Regions
-from keyquorum.jobs.folders.settings import CONTENTS, JobSettings
+from keyquorum.jobs.folders.settings import JobSettings, content_arguments
 from keyquorum.jobs.idempotency import Idempotency, check_key, content_of, files_digest
 from keyquorum.jobs.job import ARRAY_INDEX, Job, JobEvent, in_words, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
@@ -170,6 +170,7 @@ class JobMethods:
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, if the folder does not fit into a
         bundle, or (``EXISTS``) if a job with different files or settings has the same idempotency key.
         """
+        contents = _contents(locals())
         report = progress or logged_waits()
         if idempotency_key is not None and not isinstance(folder, ArrayFolder):
             check_key(idempotency_key)
@@ -180,18 +181,6 @@ class JobMethods:
         start = None if not_before is None else unix_time(not_before, "not_before", self._session.clock())
         end = None if not_after is None else unix_time(not_after, "not_after", self._session.clock())
         statements = [provenance] if isinstance(provenance, str | os.PathLike) else provenance
-        contents = {
-            "data": data,
-            "secrets": secrets,
-            "egress": egress,
-            "image": image,
-            "packages": packages,
-            "python": python,
-            "architecture": architecture,
-            "worker_images": worker_images,
-            "stream": stream,
-            "allow_review": allow_review,
-        }
         async with self._session.turns("upload", TRANSFERS):
             read = partial(read_folder, Path(folder), partial(wheels_for, progress=report), contents)
             found = folder if isinstance(folder, ArrayFolder) else await asyncio.to_thread(read)
@@ -339,7 +328,7 @@ class JobMethods:
         submitted. With an ``idempotency_key``, repeating the call submits only the missing jobs.
         """
         env = options.pop("env", None) or {}
-        contents = {name: options.pop(name) for name in CONTENTS & options.keys()}
+        contents = {name: options.pop(name) for name in content_arguments() if name in options}
         key = options.pop("idempotency_key", None)
         key = None if key is None else check_key(key)
         indexes = indexes_of(array)
@@ -797,3 +786,8 @@ class JobMethods:
         )
         await asyncio.to_thread(self._cache.store, outcome.binding, opened.key, owner.recipient)
         return opened.key, False
+
+
+def _contents(arguments: Mapping[str, object]) -> dict[str, object]:
+    """Those of ``submit``'s arguments that are read like the settings of job.toml."""
+    return {name: arguments[name] for name in content_arguments()}

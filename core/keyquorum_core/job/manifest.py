@@ -55,6 +55,9 @@ from keyquorum_core.job.file_hash import BLAKE3
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance
 from keyquorum_core.job.service import MAX_SERVICE_LIFETIME, Service
+from keyquorum_core.job.setting_kinds import (
+    WHOLE_NUMBER,
+)
 from keyquorum_core.job.shared_fields import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.job.statements import (
     OPENING_TYPE,
@@ -198,11 +201,16 @@ def _check_path(name: str) -> None:
 class Resources:
     """The maximum resources that the job may use."""
 
-    cpus: Annotated[int, integer(1, 1024)] = 1
-    memory_mib: Annotated[int, integer(16, 1 << 24)] = 1024
-    gpus: Annotated[int, integer(0, 64)] = 0
-    wall_seconds: Annotated[int, integer(1, MAX_LIFETIME)] = 3600
-    output_mib: Annotated[int, integer(1, 1 << 20)] = 256
+    cpus: Annotated[int, integer(1, 1024), WHOLE_NUMBER] = 1
+    """Processors."""
+    memory_mib: Annotated[int, integer(16, 1 << 24), WHOLE_NUMBER] = 1024
+    """Memory in MiB, with ``/tmp`` and ``/dev/shm``."""
+    gpus: Annotated[int, integer(0, 64), WHOLE_NUMBER] = 0
+    """GPUs."""
+    wall_seconds: Annotated[int, integer(1, MAX_LIFETIME), WHOLE_NUMBER] = 3600
+    """The time that one attempt may run."""
+    output_mib: Annotated[int, integer(1, 1 << 20), WHOLE_NUMBER] = 256
+    """All files that the job writes outside ``/tmp`` and ``/dev/shm``, in MiB."""
 
     def __post_init__(self) -> None:
         check_members(self, "resources")

@@ -2,6 +2,8 @@
 
 A member that has its default value is not written. A manifest without options therefore has the same bytes in every
 release. A reader refuses a member that it does not know, so no node can ignore an option.
+
+A member with a setting's kind in its annotation is also a setting of job.toml, and its docstring is the manual's text.
 """
 
 from __future__ import annotations
@@ -23,8 +25,17 @@ from keyquorum_core.encoding.record_fields import (
     texts,
     write_given,
 )
+from keyquorum_core.encoding.setting_fields import BOOLEAN
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.service import SERVICE, Service
+from keyquorum_core.job.setting_kinds import (
+    ARGUMENT,
+    DESTINATIONS,
+    VARIABLES,
+    WHO_MAY_RUN,
+    WHOLE_NUMBER,
+    WORD_SET,
+)
 from keyquorum_core.job.shared_fields import ANYWHERE, CHANNEL, EGRESS, MAX_DATA_SETS, MAX_NODES
 
 
@@ -59,12 +70,13 @@ _MOUNT: Final = _described(r"(/[A-Za-z0-9_][A-Za-z0-9._-]{0,63}){1,8}", "absolut
 class JobOptions:
     """The optional members of a manifest. Raises :class:`MalformedError` for invalid values."""
 
-    env: Annotated[Mapping[str, str], table(_VARIABLE, _VALUE, 64)] = field(default_factory=dict, hash=False)
-    """Environment variables. They are secret only in a private manifest."""
+    env: Annotated[Mapping[str, str], table(_VARIABLE, _VALUE, 64), VARIABLES] = field(default_factory=dict, hash=False)
+    """An environment variable, which is secret only in a private manifest. Its name cannot begin with ``KEYQUORUM_``.
+    ``3.10`` arrives as written, and an integer in decimal."""
     secrets: Annotated[tuple[str, ...], texts(_VARIABLE, 64)] = ()
     """The names of the secrets in the bundle."""
-    egress: Annotated[tuple[str, ...], EGRESS] = ()
-    """The ``name:port`` pairs to which the job may connect."""
+    # The name:port pairs to which the job may connect.
+    egress: Annotated[tuple[str, ...], EGRESS, DESTINATIONS, ARGUMENT] = ()
     packages: Annotated[str, text(r"(python-3\.[0-9]{1,2})?")] = ""
     """The Python that the wheels in the bundle are for."""
     image: Annotated[str, text(r"(sha256:[0-9a-f]{64})?")] = ""
@@ -85,18 +97,21 @@ class JobOptions:
     """The digests of the job's data sets, by the path at which the job sees them."""
     no_review: Annotated[tuple[str, ...], texts(text(SHA256_HEX), MAX_DATA_SETS)] = ()
     """The digests of the data sets whose owners may not review the job's results."""
-    stream: Bool = False
-    """Whether the data sets are read from the store while the job runs. The store then sees which blocks it reads."""
+    stream: Annotated[Bool, BOOLEAN, ARGUMENT, WHO_MAY_RUN] = False
+    """``true`` [reads the data sets from the store](../guides/owner/data.md#stream-a-data-set) while the job runs. The
+    store then sees which blocks it reads."""
     sealed_key: Annotated[bytes, binary(256 << 10, 0)] = field(default=b"", repr=False)
     """For a job that was packed without a network: its key, as the header of a data set."""
     executables: Annotated[str, text("([0-9a-f]{64})?")] = ""
     """The digest of the names of the executable files (:func:`keyquorum_core.datasets.code.executables_digest`)."""
     pins: Annotated[Mapping[str, str], table(_PACKAGE, _DIGESTS, 1024)] = field(default_factory=dict, hash=False)
     """For each package, the digests that its wheel may have. A code digest covers them in place of the wheels."""
-    worker_images: Annotated[tuple[str, ...], texts(_IMAGE, 16)] = ()
-    """The only images that may get the job's key, by their names in the reference values."""
-    nodes: Annotated[int, integer(1, MAX_NODES)] = 1
-    """The number of machines. Each of them gets the job's resources."""
+    worker_images: Annotated[tuple[str, ...], texts(_IMAGE, 16), WORD_SET, ARGUMENT, WHO_MAY_RUN] = ()
+    """Only these images may get the key, by their [names in the reference values](../guides/operator/attest.md).
+    Default: any accepted image."""
+    nodes: Annotated[int, integer(1, MAX_NODES), WHOLE_NUMBER, WHO_MAY_RUN] = 1
+    """The number of [machines](../guides/owner/several-machines.md). Each gets the ``resources``; ``output_mib`` holds
+    for all together."""
     service: Annotated[Service | None, SERVICE] = None
     delegate: Annotated[Delegate | None, DELEGATE] = None
     """Who signs in the owner's place."""

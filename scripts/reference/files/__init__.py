@@ -1,5 +1,6 @@
 """A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
 
+from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_gpu_worker.config import SECTIONS, WorkerConfig, source_class
@@ -11,7 +12,6 @@ from scripts.reference.files import (
     collateral,
     controls,
     gateway,
-    job,
     pipeline,
     profile,
     service,
@@ -26,7 +26,7 @@ FILES = (
     declared_file("coordinator.toml", "configuration.md", CoordinatorConfig),
     declared_file("custodian.toml", "configuration.md", CustodianConfig),
     gateway.FILE,
-    job.FILE,
+    declared_file("job.toml", "job-toml.md", JobSettings, first_table="what runs"),
     pipeline.FILE,
     profile.FILE,
     service.FILE,

@@ -1,84 +1,179 @@
-"""Reads ``job.toml``, which says how to run a job (docs/guides/owner/jobs.md). Every member is optional."""
+"""Reads ``job.toml``, which says how to run a job (docs/guides/owner/jobs.md). Every setting is optional."""
 
 from __future__ import annotations
 
 import os
 import re
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Final
 
 from keyquorum.jobs.folders.attachments.packages import Target
+from keyquorum_core.encoding.setting_fields import (
+    BOOLEAN,
+    TEXT,
+    SettingsTable,
+    bad_setting,
+    by_name,
+    choice,
+    declared,
+    either,
+    inline,
+    path_text,
+    read_table,
+    table,
+    take_given,
+    text,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.attachments import ARCHITECTURES
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.setting_kinds import (
+    ARGUMENT,
+    LIMITS,
+    WHO_MAY_RUN,
+    words,
+)
 from keyquorum_runtime.disk.files import read_bytes
 
 SETTINGS_FILE = "job.toml"
-CONTENTS = frozenset(
-    {
-        "allow_review",
-        "architecture",
-        "data",
-        "egress",
-        "image",
-        "packages",
-        "python",
-        "secrets",
-        "stream",
-        "worker_images",
-    }
-)
-"""The arguments of ``submit`` for :meth:`JobSettings.amended`."""
 _MISNAMED = ("job.toml.txt", "job.yaml", "job.yml", "job.json", "jobs.toml")
 _REQUIRED = {"entrypoint": '["python", "main.py"]', "classification": '"research"', "regions": '["eu"]'}
 """The settings that every job needs, each with an example of its value."""
 
 
+def read_secrets(fields: Fields, name: str) -> dict[str, str | Path]:
+    out: dict[str, str | Path] = {}
+    for secret, source in fields.object(name).rest().items():
+        match source:
+            case {"env": str(variable), **rest} if not rest:
+                out[secret] = variable
+            case {"file": str(location), **rest} if not rest and location.isprintable():
+                out[secret] = Path(os.path.expanduser(location))
+            case _:  # the value may be the secret itself, so it is not shown
+                raise bad_setting(
+                    fields, f"{name}.{secret}", '{ env = "VARIABLE" } or { file = "PATH" }', type(source).__name__
+                )
+    return out
+
+
+def _data(fields: Fields, name: str) -> dict[str, str]:
+    out = {}
+    for data_set, location in fields.object(name).rest().items():
+        if not isinstance(location, str) or not location.startswith("/"):
+            raise bad_setting(
+                fields, f"{name}.{data_set}", 'a path such as "/data/NAME". Quote a name that has a dot', location
+            )
+        out[data_set] = location.rstrip("/")
+    return out
+
+
+def _packages(fields: Fields, name: str) -> str | bool:
+    value = fields.raw(name)
+    if not isinstance(value, str | bool) or value == "":
+        raise bad_setting(
+            fields, name, "the path of a requirements file, a lock file or a folder of wheels, or false", value
+        )
+    return value
+
+
+def _python(fields: Fields, name: str) -> str:
+    value = fields.raw(name)
+    if not isinstance(value, str) or not re.fullmatch(r"3\.[0-9]{1,2}", value):
+        raise bad_setting(fields, name, 'a version in quotation marks, such as "3.12"', value)
+    return value
+
+
+def _architecture(fields: Fields, name: str) -> str:
+    value = fields.text(name)
+    if value not in (*ARCHITECTURES, *ARCHITECTURES.values()):
+        raise bad_setting(fields, name, " or ".join(ARCHITECTURES.values()), value)
+    return ARCHITECTURES.get(value, value)
+
+
+class _SecretSource(SettingsTable):
+    env: Annotated[str, TEXT] = ""
+    """Takes the secret from this variable of your shell. The job gets it as ``$NAME``, and as a file in
+    ``$KEYQUORUM_SECRETS``."""
+    file: Annotated[str, path_text()] = ""
+    """Takes the secret from this file instead. ``$NAME`` is then its path in the job."""
+
+
+# service.toml has settings of these kinds too.
+COMMAND: Final = words(split=shlex.split)
+CLASSIFICATION: Final = text(32)
+EXPORT_CONTROL: Final = text(64, allow_empty=True)
+EVIDENCE: Final = words().then(lambda types: tuple(map(str.lower, types))).named("evidence")
+PURPOSES: Final = words(min_items=0)
+PACKAGES: Final = either(path_text(), BOOLEAN).read_by(_packages)
+PYTHON: Final = TEXT.read_by(_python)
+ARCHITECTURE: Final = choice(*ARCHITECTURES.values(), *ARCHITECTURES).read_by(_architecture)
+_SECRETS: Final = by_name(table(_SecretSource), read_secrets)
+
+
 @dataclass(frozen=True, slots=True)
 class JobSettings:
-    """How to run a job. An empty ``entrypoint``, ``classification`` or ``regions`` is a missing setting."""
+    """How to run a job. An empty ``entrypoint``, ``classification`` or ``regions`` is a missing setting.
 
-    entrypoint: tuple[str, ...] = ()
-    classification: str = ""
-    export_control: str = ""
-    regions: tuple[str, ...] = ()
-    evidence_types: tuple[str, ...] = ("sev-snp",)
-    purposes: tuple[str, ...] = ()
-    resources: Resources = field(default_factory=Resources)
-    options: JobOptions = field(default_factory=JobOptions)
-    secrets: Mapping[str, str | Path] = field(default_factory=dict)
-    """Where each secret comes from: a variable of this process, or a file."""
-    data: Mapping[str, str] = field(default_factory=dict)
-    """The name or digest of each data set, with the path where the job sees it."""
-    packages: str | bool = True
-    python: str = Target().python
-    architecture: str = Target().architecture
-    image: str = ""
+    The settings that go into the manifest's options unchanged are declared in :class:`JobOptions`.
+    """
+
+    entrypoint: Annotated[tuple[str, ...], COMMAND] = ()
+    """The command, as a list of words. A single string is split as a shell does. Default: an image's own command."""
+    classification: Annotated[str, CLASSIFICATION, WHO_MAY_RUN] = ""
+    """The kind of data. The custodians' [policies](../guides/operator/policy.md) have rules for each."""
+    export_control: Annotated[str, EXPORT_CONTROL, WHO_MAY_RUN] = ""
+    """The data's export control class, such as ``5A002``."""
+    regions: Annotated[tuple[str, ...], words(), WHO_MAY_RUN] = ()
+    """Where the job may run: regions such as ``eu``, or country codes such as ``CH``."""
+    evidence_types: Annotated[tuple[str, ...], EVIDENCE, WHO_MAY_RUN] = ("sev-snp",)
+    """The worker must have all these types of evidence, such as ``sev-snp``, ``tdx`` and ``nvidia-gpu``."""
+    purposes: Annotated[tuple[str, ...], PURPOSES, WHO_MAY_RUN] = ()
+    """What the job is for, in words that a policy asks for."""
+    resources: Annotated[Resources, table(Resources), LIMITS] = field(default_factory=Resources)
+    options: Annotated[JobOptions, inline(JobOptions)] = field(default_factory=JobOptions)
+    # Where each secret comes from: a variable of this process, or a file.
+    secrets: Annotated[Mapping[str, str | Path], _SECRETS, ARGUMENT] = field(default_factory=dict)
+    data: Annotated[Mapping[str, str], by_name(TEXT, _data), ARGUMENT] = field(default_factory=dict)
+    """The absolute path at which the job sees the [data set](../guides/owner/data.md#data-sets) NAME: a name,
+    ``"OWNER/NAME"`` or a digest. At most 8."""
+    packages: Annotated[str | bool, PACKAGES, ARGUMENT] = True
+    """A requirements file, a lock file or a folder of wheels. ``false`` installs nothing. Default: the first of
+    ``wheels/``, ``pylock.toml``, ``uv.lock``, ``poetry.lock``, ``pdm.lock`` and ``requirements.txt``."""
+    python: Annotated[str, PYTHON, ARGUMENT] = Target().python
+    """The worker's Python, in quotation marks, such as ``"3.12"``. Default: yours."""
+    architecture: Annotated[str, ARCHITECTURE, ARGUMENT] = Target().architecture
+    """The worker's processor. Default: yours."""
+    image: Annotated[str, path_text(), ARGUMENT] = ""
+    """A container image in place of packages: an OCI archive or layout, or the output of ``docker save``."""
     misnamed: str = ""
     """A file that may be a misnamed ``job.toml``, if that file is missing."""
-    allow_review: bool = True
-    """Whether the owners of its data sets may review the results."""
-    private: bool | None = None
-    """Whether the manifest must be private, or public. With None it is private wherever that works."""
+    allow_review: Annotated[bool, BOOLEAN, ARGUMENT, WHO_MAY_RUN] = True
+    """``false`` refuses each grant that lets the data's owner [read the
+    results](../guides/owner/grants.md#review-results)."""
+    private: Annotated[bool | None, BOOLEAN] = None
+    """Whether only you and the worker read the command, the variables and the files' names. ``true`` refuses a job that
+    [needs a public manifest](../spec/manifest.md#private-manifests). Default: private wherever that works."""
 
     def amended(self, arguments: Mapping[str, object]) -> JobSettings:
-        """The settings with the caller's :data:`CONTENTS`, which have the same rules as in the file. None is no value.
+        """The settings with the caller's :func:`content_arguments`, which have the same rules as in the file.
 
-        ``data`` and ``secrets`` add to their tables. Paths start at the present folder, not at the job's."""
+        None is no value. ``data`` and ``secrets`` add to their tables. Paths start at the present folder, not at the
+        job's.
+        """
         given = {name: _as_in_toml(value) for name, value in arguments.items() if value is not None}
         for name in ("egress", "worker_images"):
-            if isinstance(text := given.get(name), str):
-                given[name] = text.replace(",", " ").split()
+            if isinstance(listed := given.get(name), str):
+                given[name] = listed.replace(",", " ").split()
         if "egress" in given:
             given["egress"] = {} if given["egress"] == [] else {"allow": given["egress"]}
         fields = Fields(given, "submit")
-        settings = _read(fields, _SETTINGS)
+        settings = take_given(JobSettings, fields)
         for name in ("image", "packages"):
             if isinstance(settings.get(name), str):
                 settings[name] = os.path.abspath(os.path.expanduser(settings[name]))
@@ -87,7 +182,7 @@ class JobSettings:
         settings["secrets"] = {**self.secrets, **secrets}
         data = settings.get("data", {})
         settings["data"] = {name: path for name, path in self.data.items() if path not in data.values()} | data
-        return replace(self, **settings, options=replace(self.options, **_read(fields, _OPTIONS)))
+        return replace(self, **settings, options=replace(self.options, **take_given(JobOptions, fields)))
 
     def overridden(
         self,
@@ -173,140 +268,10 @@ def read_settings(folder: Path) -> JobSettings:
 
 def settings_from(fields: Fields) -> JobSettings:
     """The settings in a TOML table. Raises :class:`MalformedError`."""
-    settings = _read(fields, _SETTINGS)
-    if "evidence" in settings:
-        settings["evidence_types"] = settings.pop("evidence")
-    options = _read(fields, _OPTIONS)
-    fields.done()
-    return JobSettings(**settings, options=JobOptions(**options))
+    return read_table(JobSettings, fields)
 
 
-_Readers = Mapping[str, Callable[[Fields, str], object]]
-
-
-def _read(fields: Fields, readers: _Readers) -> dict[str, Any]:
-    return {name: read(fields, name) for name, read in readers.items() if name in fields}
-
-
-def _bad(fields: Fields, name: str, expected: str, actual: object) -> MalformedError:
-    return MalformedError(
-        Reason.MALFORMED, f"{fields.what}: bad field {name!r}", expected=expected, actual=ascii(actual)[:80]
-    )
-
-
-def _words(fields: Fields, name: str, split: Callable[[str], list[str]] = lambda text: [text]) -> tuple[str, ...]:
-    """A list of texts. ``split`` turns a single text into a list."""
-    value = fields.raw(name)
-    try:
-        listed = split(value) if isinstance(value, str) else value
-    except ValueError:
-        raise _bad(fields, name, "a list, or a command whose quotation marks are closed", value) from None
-    least = 0 if name == "purposes" else 1
-    return Fields({name: listed}, fields.what).texts(name, min_items=least, max_items=64, max_length=4096)
-
-
-def _resources(fields: Fields, name: str) -> Resources:
-    table = fields.object(name)
-    given = _read(table, dict.fromkeys(Resources.__dataclass_fields__, _whole))
-    table.done()
-    return Resources(**given)
-
-
-def _whole(fields: Fields, name: str) -> int:
-    value = fields.raw(name)
-    if isinstance(value, float) and value.is_integer():
-        return int(value)
-    if not isinstance(value, int):
-        raise _bad(fields, name, "a whole number without quotation marks or a unit", value)
-    return value
-
-
-def _variables(fields: Fields, name: str) -> dict[str, object]:
-    given = fields.object(name).rest()
-    return {key: _variable(value) for key, value in given.items()}
-
-
-def _variable(value: object) -> object:
-    if isinstance(value, bool):
-        return str(value).lower()
-    return str(value) if isinstance(value, int | float) else value
-
-
-def _secrets(fields: Fields, name: str) -> dict[str, str | Path]:
-    out: dict[str, str | Path] = {}
-    for secret, source in fields.object(name).rest().items():
-        match source:
-            case {"env": str(variable), **rest} if not rest:
-                out[secret] = variable
-            case {"file": str(path), **rest} if not rest and path.isprintable():
-                out[secret] = Path(os.path.expanduser(path))
-            case _:  # the value may be the secret itself, so it is not shown
-                raise _bad(
-                    fields, f"{name}.{secret}", '{ env = "VARIABLE" } or { file = "PATH" }', type(source).__name__
-                )
-    return out
-
-
-def _data(fields: Fields, name: str) -> dict[str, str]:
-    out = {}
-    for data_set, path in fields.object(name).rest().items():
-        if not isinstance(path, str) or not path.startswith("/"):
-            raise _bad(fields, f"{name}.{data_set}", 'a path such as "/data/NAME". Quote a name that has a dot', path)
-        out[data_set] = path.rstrip("/")
-    return out
-
-
-def _egress(fields: Fields, name: str) -> tuple[str, ...]:
-    table = fields.object(name)
-    allowed = _words(table, "allow") if "allow" in table else ()
-    table.done()
-    return tuple(sorted({each.lower() for each in allowed}))
-
-
-def _packages(fields: Fields, name: str) -> str | bool:
-    value = fields.raw(name)
-    if not isinstance(value, str | bool) or value == "":
-        raise _bad(fields, name, "the path of a requirements file, a lock file or a folder of wheels, or false", value)
-    return value
-
-
-def _python(fields: Fields, name: str) -> str:
-    value = fields.raw(name)
-    if not isinstance(value, str) or not re.fullmatch(r"3\.[0-9]{1,2}", value):
-        raise _bad(fields, name, 'a version in quotation marks, such as "3.12"', value)
-    return value
-
-
-def _architecture(fields: Fields, name: str) -> str:
-    value = fields.text(name)
-    if value not in (*ARCHITECTURES, *ARCHITECTURES.values()):
-        raise _bad(fields, name, " or ".join(ARCHITECTURES.values()), value)
-    return ARCHITECTURES.get(value, value)
-
-
-_SETTINGS: _Readers = {
-    "entrypoint": lambda fields, name: _words(fields, name, shlex.split),
-    "secrets": _secrets,
-    "data": _data,
-    "allow_review": Fields.boolean,
-    "private": Fields.boolean,
-    "packages": _packages,
-    "python": _python,
-    "architecture": _architecture,
-    "image": lambda fields, name: fields.text(name, max_length=4096),
-    "classification": lambda fields, name: fields.text(name, max_length=32),
-    "export_control": lambda fields, name: fields.text(name, max_length=64, allow_empty=True),
-    "regions": _words,
-    "evidence": lambda fields, name: tuple(word.lower() for word in _words(fields, name)),
-    "purposes": _words,
-    "resources": _resources,
-}
-
-_OPTIONS: _Readers = {
-    # Each of these becomes the member of JobOptions with the same name.
-    "env": _variables,
-    "egress": _egress,
-    "nodes": _whole,
-    "stream": Fields.boolean,
-    "worker_images": lambda fields, name: tuple(sorted(set(_words(fields, name)))),
-}
+def content_arguments() -> list[str]:
+    """The arguments of ``submit`` for :meth:`JobSettings.amended`."""
+    settings = (*declared(JobSettings), *declared(JobOptions))
+    return [setting.key for setting in settings if ARGUMENT in setting.annotations]
