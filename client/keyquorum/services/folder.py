@@ -4,59 +4,114 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Final
 
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
 from keyquorum.jobs.folders.folder import JobFolder, Wheels, check_bundle, walk
-from keyquorum.jobs.folders.settings import WrittenFloat, settings_from
-from keyquorum_core.encoding.strict_json import Fields
+from keyquorum.jobs.folders.settings import (
+    ARCHITECTURE,
+    CLASSIFICATION,
+    COMMAND,
+    EVIDENCE,
+    EXPORT_CONTROL,
+    PACKAGES,
+    PURPOSES,
+    PYTHON,
+    JobSettings,
+    WrittenFloat,
+    read_secrets,
+)
+from keyquorum_core.encoding.setting_fields import (
+    BOOLEAN,
+    TEXT,
+    SettingsTable,
+    by_name,
+    inline,
+    integer,
+    path_text,
+    read_table,
+    table,
+    texts,
+)
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import PACKAGES_MOUNT, Service
+from keyquorum_core.job.setting_kinds import (
+    VARIABLES,
+    WHAT_IT_GETS,
+    WHO_MAY_RUN,
+    words,
+)
 from keyquorum_core.job.shared_fields import ANYWHERE
 from keyquorum_runtime.disk.files import read_bytes
 
 SERVICE_FILE: Final = "service.toml"
-_AS_FOR_JOBS: Final = (
-    "entrypoint",
-    "classification",
-    "export_control",
-    "regions",
-    "evidence",
-    "purposes",
-    "secrets",
-    "env",
-    "packages",
-    "python",
-    "architecture",
-    "stream",
-    "private",
-)
-_OWN: Final = ("shared", "logs", "lease_seconds", "stop_seconds")
+
+
+class _SecretSource(SettingsTable):
+    env: Annotated[str, TEXT] = ""
+    """Takes the secret from this variable of your shell. The command gets it as ``$NAME``, and as a file in
+    ``$KEYQUORUM_SECRETS``."""
+    file: Annotated[str, path_text()] = ""
+    """Takes the secret from this file instead. A name such as ``"default/key/1"`` is for programs of Confidential
+    Containers."""
+
+
+class ServiceFile(SettingsTable):
+    """The settings in service.toml. Those with the name of a field of :class:`JobSettings` become that field."""
+
+    service: Annotated[Service, inline(Service)]
+    entrypoint: Annotated[tuple[str, ...], COMMAND] = ()
+    """The one command that gets the secrets and data, under ``agent exec``."""
+    packages: Annotated[str | bool, PACKAGES] = True
+    """As in [job.toml](job-toml.md). A shared service has no packages. Default: as for a job."""
+    python: Annotated[str, PYTHON] = Target().python
+    """The machine's Python, such as ``"3.12"``. Default: yours."""
+    architecture: Annotated[str, ARCHITECTURE] = Target().architecture
+    """The machine's processor. Default: yours."""
+    gpus: Annotated[int, integer(0, 64)] = 0
+    """More than 0 shows all GPUs to the command."""
+    stream: Annotated[bool, BOOLEAN] = False
+    """``true`` [reads the data sets from the store](../guides/owner/data.md#stream-a-data-set) while the service
+    runs."""
+    data_sets: Annotated[tuple[str, ...], texts(8).named("data"), WHAT_IT_GETS] = ()
+    """Up to 8 data sets, as a name or ``OWNER/NAME``. Each appears in ``$KEYQUORUM_DATA`` under its name."""
+    env: Annotated[Mapping[str, str], VARIABLES, WHAT_IT_GETS] = {}
+    """An environment variable."""
+    private: Annotated[bool | None, BOOLEAN, WHAT_IT_GETS] = None
+    """Whether only you and the worker read the command, the variables and the files' names. ``true`` refuses a service
+    that [needs a public manifest](../spec/manifest.md#private-manifests). Default: private wherever that works."""
+    secrets: Annotated[Mapping[str, str | Path], by_name(table(_SecretSource), read_secrets), WHAT_IT_GETS] = {}
+    classification: Annotated[str, CLASSIFICATION, WHO_MAY_RUN] = ""
+    """The kind of data, for the custodians' policies. Required."""
+    regions: Annotated[tuple[str, ...], words(), WHO_MAY_RUN] = ()
+    """Where it may run. Required."""
+    evidence_types: Annotated[tuple[str, ...], EVIDENCE, WHO_MAY_RUN] = ()
+    """Further types of evidence that the machine must have, such as ``nvidia-gpu``. Default: those in ``machines``."""
+    purposes: Annotated[tuple[str, ...], PURPOSES, WHO_MAY_RUN] = ()
+    """What the service is for, in words that a policy asks for."""
+    export_control: Annotated[str, EXPORT_CONTROL, WHO_MAY_RUN] = ""
+    """The data's export control class."""
+
+    def job_settings(self) -> JobSettings:
+        shared = {name: value for name, value in vars(self).items() if name in JobSettings.__dataclass_fields__}
+        return JobSettings(**shared, options=JobOptions(env=dict(self.env), stream=self.stream))
 
 
 def read_service(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
     """Raises :class:`MalformedError`, and the errors of :func:`keyquorum.jobs.folders.folder.read_folder`."""
     fields = parse_toml(read_bytes(path / SERVICE_FILE, SERVICE_FILE), SERVICE_FILE, WrittenFloat)
-    given = {name: fields.raw(name) for name in _AS_FOR_JOBS if name in fields}
-    try:
-        settings = settings_from(Fields(given, SERVICE_FILE))
-    except MalformedError as error:
-        message = error.message.replace("job.toml", SERVICE_FILE)
-        raise MalformedError(error.reason, message, expected=error.expected, actual=error.actual) from None
-    own: dict[str, Any] = {name: fields.raw(name) for name in _OWN if name in fields}
-    own["port"] = fields.integer("port", 1, 65535) if "port" in fields else 0
-    machines = tuple(map(_machine, fields.list("machines", min_items=1, max_items=16)))
-    _warn_of_any_guest(machines)
-    service = Service(name=fields.text("name"), machines=machines, secrets=tuple(sorted(settings.secrets)), **own)
-    data = fields.texts("data", max_items=8) if "data" in fields else ()
-    gpus = fields.integer("gpus", 0, 64) if "gpus" in fields else 0
-    fields.done()
-    common = set.intersection(*({name.partition(".")[0] for name in each} for each in machines))
+    written = read_table(ServiceFile, fields)
+    settings = written.job_settings()
+    _warn_of_any_guest(written.service.machines)
+    service = replace(written.service, secrets=tuple(sorted(settings.secrets)))
+    data = written.data_sets
+    common = set.intersection(*({name.partition(".")[0] for name in machine} for machine in service.machines))
     for wrong, what in (
         (service.shared == bool(settings.entrypoint), "either an entrypoint or `shared = true`"),
         (not (settings.classification and settings.regions), "a classification and regions"),
@@ -85,18 +140,12 @@ def read_service(path: Path, wheels_of: Wheels = wheels_for) -> JobFolder:
     settings = replace(
         settings,
         entrypoint=settings.entrypoint or ("*",),
-        evidence_types=tuple(common.union(settings.evidence_types if "evidence" in given else ())),
-        resources=replace(settings.resources, gpus=gpus),
+        evidence_types=tuple(common.union(settings.evidence_types)),
+        resources=replace(settings.resources, gpus=written.gpus),
         data={name: "/" + name.rpartition("/")[2] for name in data},
         options=options,
     )
     return JobFolder(path, tuple(sorted(files, key=lambda file: file.name.encode())), settings)
-
-
-def _machine(table: object) -> dict[str, Any]:
-    """TOML reads ``tpm2.pcr9`` as a table in a table."""
-    kinds = Fields(table, f"{SERVICE_FILE}: [[machines]]")
-    return {f"{kind}.{name}": value for kind in kinds.names() for name, value in kinds.object(kind).rest().items()}
 
 
 def _warn_of_any_guest(machines: Iterable[Iterable[str]]) -> None:

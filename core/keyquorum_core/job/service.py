@@ -20,7 +20,13 @@ from keyquorum_core.encoding.record_fields import (
     text,
     texts,
 )
+from keyquorum_core.encoding.setting_fields import BOOLEAN, INTEGER, TABLE, TEXT, SettingsTable, tables
+from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.setting_kinds import (
+    WHAT_IT_GETS,
+    WHO_MAY_RUN,
+)
 
 MAX_SERVICE_LIFETIME: Final = 366 * 86400
 MAX_BUNDLE: Final = 2 << 20
@@ -52,28 +58,54 @@ _MACHINES: Final = FieldKind(
     lambda members, name: tuple(members.list(name, max_items=16)),
     list,
 )
+_PORT: Final = optional(integer(1, 65535), 0)
+
+
+class _MachineTable(SettingsTable):
+    NAME: Annotated[Fields, TABLE]
+    """Registers of one type of evidence, such as ``sev-snp.image = "server 2"`` or ``tpm2.pcr9 = "…"``. See [all
+    registers](../spec/service.md#machines)."""
+
+
+def _read_machines(fields: Fields, name: str) -> tuple[dict[str, object], ...]:
+    listed = fields.list(name, min_items=1, max_items=16)
+    return tuple(_registers(Fields(machine, f"{fields.what}: [[{name}]]")) for machine in listed)
+
+
+def _registers(kinds: Fields) -> dict[str, object]:
+    """TOML reads ``tpm2.pcr9`` as a table in a table."""
+    return {f"{kind}.{name}": value for kind in kinds.names() for name, value in kinds.object(kind).rest().items()}
+
+
+_MACHINE_TABLES: Final = tables(lambda: _MachineTable).read_by(_read_machines)
+_SECONDS: Final = INTEGER.read_by(Fields.raw)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
-    """The owner's settings and limits for a service. Raises :class:`MalformedError` for invalid values."""
+    """The owner's settings and limits for a service. Raises :class:`MalformedError` for invalid values.
 
-    name: Annotated[str, text(PRINCIPAL)]
-    machines: Annotated[tuple[Mapping[str, str], ...], _MACHINES] = field(hash=False)
-    """The permitted machines. A machine's evidence must match all values in one of these tables."""
+    A member with a setting's kind in its annotation is also a setting of service.toml.
+    """
+
+    name: Annotated[str, text(PRINCIPAL), TEXT]
+    """Agents ask for ``OWNER/NAME``."""
+    machines: Annotated[tuple[Mapping[str, str], ...], _MACHINES, _MACHINE_TABLES, WHO_MAY_RUN] = field(hash=False)
+    """1 to 16 kinds of machine. A machine must match all values of one of them."""
     secrets: Annotated[tuple[str, ...], texts(_SECRET, 64)] = ()
-    shared: Bool = False
-    """Whether any process of the machine may get the secrets and data. Otherwise only the entrypoint does."""
-    logs: Bool = False
-    """Whether the entrypoint's output is copied to the agent's output, which the host can usually read."""
-    lease_seconds: Annotated[int, integer(5, 7 * 86400)] = 600
-    """The length of a lease. If the key's policy sets a shorter lease, the policy applies."""
-    stop_seconds: Annotated[int, integer(0, 60)] = 10
+    shared: Annotated[Bool, BOOLEAN] = False
+    """``true``: every program on the machine may get the secrets and data, under ``agent run``."""
+    logs: Annotated[Bool, BOOLEAN] = False
+    """``true`` copies the command's output to the agent's output, which the host can usually read."""
+    lease_seconds: Annotated[int, integer(5, 7 * 86400), _SECONDS, WHAT_IT_GETS] = 600
+    """The machine must prove itself again within this time. The key's policy can shorten it."""
+    stop_seconds: Annotated[int, integer(0, 60), _SECONDS] = 10
     """The time from SIGTERM to SIGKILL."""
     listed: Annotated[bool, optional(TRUE, False)] = False
     """Whether the service runs only while the ledger lists it (:mod:`keyquorum_core.changes.owners`)."""
-    port: Annotated[int, optional(integer(1, 65535), 0)] = 0
-    """The loopback port to which the agent forwards each channel. If it is 0, the service has no channel."""
+    port: Annotated[int, _PORT, INTEGER.read_by(_PORT.read)] = 0
+    """The entrypoint's port on 127.0.0.1 to which [users can connect](../guides/owner/services.md#let-users-connect).
+    Without it, the service has no channel."""
 
     def __post_init__(self) -> None:
         check_members(self, "service")

@@ -1,6 +1,7 @@
 """A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
 
 from keyquorum.jobs.folders.settings import JobSettings
+from keyquorum.services.folder import ServiceFile
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_gpu_worker.config import SECTIONS, WorkerConfig, source_class
@@ -14,7 +15,6 @@ from scripts.reference.files import (
     gateway,
     pipeline,
     profile,
-    service,
 )
 
 FILES = (
@@ -29,7 +29,7 @@ FILES = (
     declared_file("job.toml", "job-toml.md", JobSettings, first_table="what runs"),
     pipeline.FILE,
     profile.FILE,
-    service.FILE,
+    declared_file("service.toml", "service-toml.md", ServiceFile, first_table="what runs"),
     with_sections(
         declared_file("worker.toml", "configuration.md", WorkerConfig),
         "evidence",
