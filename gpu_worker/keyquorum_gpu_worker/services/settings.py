@@ -1,6 +1,5 @@
 """Reads agent.toml (docs/guides/owner/services.md). The host may have written it, so it cannot allow more than the
-service's owner
-does."""
+service's owner does."""
 
 from __future__ import annotations
 
@@ -10,10 +9,24 @@ import pwd
 import re
 import socket
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+from keyquorum_core.encoding.setting_fields import (
+    INTEGER,
+    TEXT,
+    Setting,
+    SettingsTable,
+    either,
+    inline,
+    items,
+    path,
+    read_table,
+    tables,
+    take_given,
+    take_values,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
@@ -24,13 +37,63 @@ SOCKET: Final = "agent.sock"
 _PATH: Final = re.compile(r"\w[\w.-]{0,127}(/\w[\w.-]{0,127}){0,7}", re.ASCII)
 
 
+def _bad(name: str, expected: str, actual: object) -> MalformedError:
+    return MalformedError(Reason.MALFORMED, f"{FILE}: bad field {name!r}", expected=expected, actual=ascii(actual)[:80])
+
+
+def _loopback(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    try:
+        if ipaddress.ip_address(host.strip("[]")).is_loopback and 0 <= int(port) < 1 << 16:
+            return host.strip("[]"), int(port)
+    except ValueError:
+        pass
+    raise _bad("listen", "a loopback address with a port, such as 127.0.0.1:8006", address)
+
+
+def _account(look_up: Callable[[str], tuple[Any, ...]]) -> Setting:
+    """A user or a group, as a number or as a name for ``look_up``."""
+
+    def read(fields: Fields, name: str) -> int:
+        value = fields.raw(name)
+        if type(value) is int and 0 <= value < (1 << 32) - 1:
+            return value
+        try:
+            return int(look_up(str(value))[2])
+        except (KeyError, ValueError):
+            raise _bad(name, "a number, or a name that this machine knows", value) from None
+
+    return either(TEXT, INTEGER).read_by(read)
+
+
+def _mode(fields: Fields, name: str) -> int:
+    mode = fields.raw(name)
+    if not isinstance(mode, str) or not re.fullmatch("0?[0-7]{3}", mode):
+        raise _bad(name, 'octal digits in quotation marks, such as "0440"', mode)
+    return int(mode, 8)
+
+
 @dataclass(frozen=True, slots=True)
 class FileAccess:
     """The users who may read a file. -1 is the agent's own user or group."""
 
-    owner: int = -1
-    group: int = -1
-    mode: int = 0o400
+    owner: Annotated[int, _account(pwd.getpwnam)] = -1
+    """The user that owns the socket and the files. An entry of ``files`` can name another. Default: the agent's."""
+    group: Annotated[int, _account(grp.getgrnam)] = -1
+    """Their group. An entry of ``files`` can name another. Default: the agent's."""
+    mode: Annotated[int, TEXT.read_by(_mode)] = 0o400
+    """Their permissions, in quotation marks, such as ``"0440"``. An entry of ``files`` can have others. Default: only
+    the owner."""
+
+
+class _FileEntry(SettingsTable):
+    data: Annotated[str, TEXT] = ""
+    """The name of a data set, or of a secret. Give one of them."""
+    secret: Annotated[str, TEXT] = ""
+    """The name of a data set, or of a secret. Give one of them."""
+    path: Annotated[str, TEXT]
+    """Its relative path."""
+    own_access: Annotated[dict[str, int], inline(FileAccess).read_by(lambda fields, _: take_given(FileAccess, fields))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,73 +108,40 @@ class Placement:
 
 @dataclass(frozen=True, slots=True)
 class AgentSettings:
-    """``access`` is for the socket, and the default for files. Without ``files``, everything is written."""
+    """The settings in agent.toml. ``access`` is for the socket, and the default for files."""
 
-    service: str = ""
-    instance: str = field(default_factory=socket.gethostname)
-    folder: Path = FOLDER
-    listen: tuple[str, int] | None = None
-    access: FileAccess = field(default_factory=FileAccess)
-    files: tuple[Placement, ...] | None = None
+    service: Annotated[str, TEXT] = ""
+    """``OWNER/NAME``, or a service's id. Default: the option ``--service``."""
+    instance: Annotated[str, TEXT] = field(default_factory=socket.gethostname)
+    """This agent's name in ``service list``. Default: the host name."""
+    folder: Annotated[Path, path(256)] = FOLDER
+    """Where the files and the socket appear. It must be on a tmpfs, without swap."""
+    listen: Annotated[tuple[str, int] | None, TEXT.then(_loopback)] = None
+    """A loopback address with a port. Every local user can then read all secrets. Default: only the socket."""
+    access: Annotated[FileAccess, inline(FileAccess)] = field(default_factory=FileAccess)
+    files: Annotated[tuple[Placement, ...] | None, items(tables(lambda: _FileEntry), 256)] = None
+    """The files to write. Default: ``secrets/NAME`` and ``data/NAME`` for all."""
 
 
 def parse_settings(data: bytes, base: Path) -> AgentSettings:
     """Raises :class:`MalformedError`."""
     fields = parse_toml(data, FILE)
-    given: dict[str, Any] = {name: fields.text(name) for name in ("service", "instance") if name in fields}
-    access = _access(fields, FileAccess())
-    if "folder" in fields:
-        given["folder"] = base / fields.text("folder")
-    if "listen" in fields:
-        given["listen"] = _loopback(fields.text("listen"))
-    if "files" in fields:
-        given["files"] = tuple(_placement(each, access) for each in fields.list("files", max_items=256))
-        paths = [each.path + "/" for each in given["files"]]
-        for path in paths:
-            if sum(other.startswith(path) for other in paths) > 1:
-                raise _bad("path", "paths that do not overlap", path[:-1])
+    values = take_values(AgentSettings, fields, base)
     fields.done()
-    return AgentSettings(**given, access=access)
+    if values["files"] is not None:
+        values["files"] = tuple(_placement(entry, values["access"]) for entry in values["files"])
+        prefixes = [placement.path + "/" for placement in values["files"]]
+        for prefix in prefixes:
+            if sum(other.startswith(prefix) for other in prefixes) > 1:
+                raise _bad("path", "paths that do not overlap", prefix[:-1])
+    return AgentSettings(**values)
 
 
-def _bad(name: str, expected: str, actual: object) -> MalformedError:
-    return MalformedError(Reason.MALFORMED, f"{FILE}: bad field {name!r}", expected=expected, actual=ascii(actual)[:80])
-
-
-def _loopback(text: str) -> tuple[str, int]:
-    host, _, port = text.rpartition(":")
-    try:
-        if ipaddress.ip_address(host.strip("[]")).is_loopback and 0 <= int(port) < 1 << 16:
-            return host.strip("[]"), int(port)
-    except ValueError:
-        pass
-    raise _bad("listen", "a loopback address with a port, such as 127.0.0.1:8006", text)
-
-
-def _placement(table: object, default: FileAccess) -> Placement:
-    fields = Fields(table, f"{FILE}: [[files]]")
-    kind = "data" if "data" in fields else "secret"
-    found = Placement(kind, fields.text(kind), fields.text("path"), _access(fields, default))
-    fields.done()
-    if not _PATH.fullmatch(found.path):
-        raise _bad("path", "a relative path of letters, digits and ._-", found.path)
-    return found
-
-
-def _access(fields: Fields, default: FileAccess) -> FileAccess:
-    def number(name: str, look_up: Callable[[str], tuple[Any, ...]], otherwise: int) -> int:
-        if name not in fields:
-            return otherwise
-        value = fields.raw(name)
-        if type(value) is int and 0 <= value < (1 << 32) - 1:
-            return value
-        try:
-            return int(look_up(str(value))[2])
-        except (KeyError, ValueError):
-            raise _bad(name, "a number, or a name that this machine knows", value) from None
-
-    mode = fields.raw("mode") if "mode" in fields else f"{default.mode:03o}"
-    if not isinstance(mode, str) or not re.fullmatch("0?[0-7]{3}", mode):
-        raise _bad("mode", 'octal digits in quotation marks, such as "0440"', mode)
-    owner, group = number("owner", pwd.getpwnam, default.owner), number("group", grp.getgrnam, default.group)
-    return FileAccess(owner, group, int(mode, 8))
+def _placement(written: object, default: FileAccess) -> Placement:
+    entry = read_table(_FileEntry, Fields(written, f"{FILE}: [[files]]"))
+    if bool(entry.data) == bool(entry.secret):
+        raise _bad("files", "either `data` or `secret` in each entry", entry.path)
+    if not _PATH.fullmatch(entry.path):
+        raise _bad("path", "a relative path of letters, digits and ._-", entry.path)
+    kind = "data" if entry.data else "secret"
+    return Placement(kind, entry.data or entry.secret, entry.path, replace(default, **entry.own_access))

@@ -5,10 +5,10 @@ from keyquorum.services.folder import ServiceFile
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_gpu_worker.config import SECTIONS, WorkerConfig, source_class
+from keyquorum_gpu_worker.services.settings import AgentSettings
 from scripts.reference.declaration import declared_file, with_sections
 from scripts.reference.files import (
     admission,
-    agent,
     cluster,
     collateral,
     controls,
@@ -19,7 +19,7 @@ from scripts.reference.files import (
 
 FILES = (
     admission.FILE,
-    agent.FILE,
+    declared_file("agent.toml", "configuration.md", AgentSettings),
     cluster.FILE,
     collateral.FILE,
     controls.FILE,
