@@ -123,6 +123,11 @@ def matching(pattern: re.Pattern[str], what: str, max_length: int = 64) -> Setti
     return text(max_length).then(checked)
 
 
+def hex_bytes(size: int) -> Setting:
+    """Exactly ``size`` bytes, which the file has in lower-case hex."""
+    return TEXT.read_by(lambda fields, name: fields.hex(name, size))
+
+
 def path_text(max_length: int = 4096, *, allow_empty: bool = False) -> Setting:
     """A path that stays a string, as it is in the file."""
     return text(max_length, allow_empty=allow_empty)._replace(words="path")

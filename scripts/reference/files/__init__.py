@@ -1,5 +1,6 @@
 """A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
 
+from keyquorum.addons.gateway.config import GatewayConfig
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.services.folder import ServiceFile
 from keyquorum_coordinator.config import CoordinatorConfig
@@ -12,7 +13,6 @@ from scripts.reference.files import (
     cluster,
     collateral,
     controls,
-    gateway,
     pipeline,
     profile,
 )
@@ -25,7 +25,7 @@ FILES = (
     controls.FILE,
     declared_file("coordinator.toml", "configuration.md", CoordinatorConfig),
     declared_file("custodian.toml", "configuration.md", CustodianConfig),
-    gateway.FILE,
+    declared_file("gateway.toml", "configuration.md", GatewayConfig),
     declared_file("job.toml", "job-toml.md", JobSettings, first_table="what runs"),
     pipeline.FILE,
     profile.FILE,
