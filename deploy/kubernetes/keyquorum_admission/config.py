@@ -7,10 +7,26 @@ docs/reference/configuration.md shows a complete file.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Annotated, Final, NoReturn
 
+from keyquorum_core.encoding.setting_fields import (
+    BOOLEAN,
+    TABLE,
+    TEXT,
+    TEXTS,
+    Setting,
+    SettingsTable,
+    either,
+    integer,
+    path,
+    read_table,
+    section,
+    take_values,
+    text,
+    texts,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
@@ -18,6 +34,7 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 PINNED: Final = re.compile(r"[a-z0-9][A-Za-z0-9._:/-]{0,254}@(sha256:[0-9a-f]{64})", re.ASCII)
 """An image with a digest, which is the group."""
 DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}", re.ASCII)
+_FILE: Final = "admission.toml"
 _MAX_CONFIG: Final = 256 << 10
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?", re.ASCII)
 _LABEL: Final = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
@@ -35,55 +52,158 @@ _KEY_NAMES: Final = (
 )
 
 
+def _fail(name: str, expected: str, actual: str) -> NoReturn:
+    raise MalformedError(
+        Reason.MALFORMED, f"{_FILE}: bad field {name!r}", expected=expected, actual=actual[:100] or "nothing"
+    )
+
+
+def _dotted(fields: Fields, name: str) -> str:
+    """The setting's name with that of its table, such as ``worker.image``."""
+    return f"{fields.what}.{name}".removeprefix(f"{_FILE}.")
+
+
+def _address(address: str) -> tuple[str, int]:
+    host, _, port = address.rpartition(":")
+    if not _ADDRESS.fullmatch(address) or int(port) > 65535:
+        _fail("listen", "host:port", address)
+    return host.strip("[]"), int(port)
+
+
+def _name(value: str, what: str) -> str:
+    if not _NAME.fullmatch(value):
+        _fail(what, "the name of a Kubernetes object", value)
+    return value
+
+
+def _runtime_classes(classes: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(_name(name, "runtime_classes") for name in classes)
+
+
+def _digests(values: tuple[str, ...], what: str) -> frozenset[str]:
+    for value in values:
+        if not DIGEST.fullmatch(value):
+            _fail(what, "digests: sha256: and 64 lower-case hex digits", value)
+    return frozenset(values)
+
+
+def _other_digests(fields: Fields, name: str) -> frozenset[str] | None:
+    """None stands for ``"pinned"``, which allows any digest."""
+    value = fields.raw(name)
+    if value == "pinned":
+        return None
+    if not isinstance(value, list) or len(value) > 4096:
+        _fail(name, '"pinned" or a list of digests', type(value).__name__)
+    return _digests(tuple(map(str, value)), name)
+
+
+def _memory(memory: str) -> str:
+    size = _MEMORY.fullmatch(memory)
+    if size is None or (size[2] != "Ti" and int(size[1]) % 1024 == 0):
+        _fail("worker.memory", "a size such as 512Mi or 4Gi, in the largest unit that divides it", memory)
+    return memory
+
+
+def _pattern(expression: str) -> re.Pattern[str]:
+    try:
+        return re.compile(expression, re.IGNORECASE | re.ASCII)
+    except (re.error, RecursionError, OverflowError):
+        _fail("key_names", "regular expressions", expression)
+
+
+def _labelled(values: re.Pattern[str], minimum: int = 0) -> Setting:
+    """A table whose names are Kubernetes labels, and whose values match a pattern."""
+
+    def read(fields: Fields, key: str) -> dict[str, str]:
+        given, what = fields.object(key), _dotted(fields, key)
+        entries = {}
+        for name in given.names():
+            if not _LABEL.fullmatch(name):
+                _fail(what, "names such as example.com/name", name)
+            entries[name] = given.text(name, allow_empty=True)
+            if not values.fullmatch(entries[name]):
+                _fail(f"{what}.{name}", "a valid Kubernetes value", entries[name])
+        if len(entries) < minimum:
+            _fail(what, f"at least {minimum} entry", "none")
+        return entries
+
+    return TABLE.read_by(read)
+
+
+_OBJECT_NAME: Final = TEXT.read_by(lambda fields, name: _name(fields.text(name), _dotted(fields, name)))
+
+
+class ListenAddress(SettingsTable):
+    """The setting that becomes the host and the port of :class:`ListenConfig`."""
+
+    listen: Annotated[tuple[str, int], text(300).then(_address)]
+    """host:port for the API server's reviews."""
+
+
 @dataclass(frozen=True, slots=True)
 class ListenConfig:
-    """The webhook's address and TLS files. Paths are absolute. The files are checked every ``reload_seconds``."""
+    """The webhook's address and TLS files. Paths are absolute."""
 
     host: str
     port: int
-    certificate: Path
-    key: Path
-    reload_seconds: int
-    grace_seconds: int
+    certificate: Annotated[Path, path().named("tls_certificate")]
+    """The webhook's identity."""
+    key: Annotated[Path, path().named("tls_key")]
+    """The webhook's identity."""
+    reload_seconds: Annotated[int, integer(1, 3600)] = 10
+    """How often those two are checked for changes."""
+    grace_seconds: Annotated[int, integer(1, 600)] = 10
+    """How long running reviews may take at shutdown."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """The worker's container. ``memory`` is the size of its folder in memory, as a canonical Kubernetes quantity.
+    """The worker's container."""
 
-    ``devices`` has the path of the guest's attestation device, by runtime class. With ``nodes``, workers get the
-    device for the private network of a job on several machines. With ``stream``, they get /dev/fuse.
-    """
-
-    image: str
-    digests: frozenset[str]
-    config_map: str
-    tls_secret: str
-    memory: str
-    run_as_user: int
-    limits: dict[str, str]
-    requests: dict[str, str]
-    devices: dict[str, str]
-    namespaces: bool
-    nodes: bool = False
-    stream: bool = False
+    image: Annotated[str, text(400)]
+    """Its image, with a digest."""
+    digests: Annotated[frozenset[str], texts(64, min_items=1).then(lambda listed: _digests(listed, "worker.digests"))]
+    """The accepted digests: that one, and those that still run."""
+    config_map: Annotated[str, _OBJECT_NAME]
+    """The name of its configuration."""
+    tls_secret: Annotated[str, _OBJECT_NAME]
+    """The name of its TLS files."""
+    memory: Annotated[str, text(16).then(_memory)]
+    """The size of the scratch folder, such as ``4Gi``, in the largest unit that divides it."""
+    run_as_user: Annotated[int, integer(0, 2**31 - 1)]
+    """Its user."""
+    limits: Annotated[dict[str, str], _labelled(_QUANTITY, minimum=1)]
+    """Its resource limits."""
+    requests: Annotated[dict[str, str], _labelled(_QUANTITY)] = field(default_factory=dict)
+    """Its resource requests."""
+    devices: Annotated[dict[str, str], _labelled(_DEVICE)] = field(default_factory=dict)
+    """The attestation device, by runtime class, such as ``kata-qemu-snp = "/dev/sev-guest"``. Default: that of Kata, if
+    the worker is root."""
+    namespaces: Annotated[bool, BOOLEAN] = False
+    """``true`` for jobs with images: no seccomp or AppArmor profile."""
+    nodes: Annotated[bool, BOOLEAN] = False
+    """``true`` for jobs on several machines: the worker gets ``/dev/net/tun``. Needs ``namespaces``."""
+    stream: Annotated[bool, BOOLEAN] = False
+    """``true`` for jobs that [read data sets while they arrive](../guides/owner/data.md#stream-a-data-set): the worker
+    gets ``/dev/fuse``. Needs ``namespaces``."""
 
 
 @dataclass(frozen=True, slots=True)
 class AdmissionSettings:
-    """The rules for pods.
+    """The rules for pods."""
 
-    Pods without a runtime class get the first of ``runtime_classes``. ``other_digests`` are the allowed images of a
-    service's own containers; None allows any digest. ``runtime_annotations`` are the annotations for the container
-    runtime that pods may have.
-    """
-
-    runtime_classes: tuple[str, ...]
-    node_selector: dict[str, str]
-    other_digests: frozenset[str] | None
-    key_names: tuple[re.Pattern[str], ...]
-    runtime_annotations: frozenset[str]
-    worker: WorkerSettings
+    runtime_classes: Annotated[tuple[str, ...], texts(64, min_items=1).then(_runtime_classes)]
+    """The confidential runtime classes. Pods that name none get the first."""
+    node_selector: Annotated[dict[str, str], _labelled(_LABEL_VALUE, minimum=1)]
+    """The labels of confidential nodes."""
+    other_digests: Annotated[frozenset[str] | None, either(TEXT, TEXTS).read_by(_other_digests).named("other_images")]
+    """``"pinned"``, or the digests that a service's own containers may run."""
+    key_names: Annotated[tuple[re.Pattern[str], ...], texts(64).if_absent(_KEY_NAMES)]
+    """Regular expressions for variables that hold keys, such as ``_SESSION_KEY$``. Default: built-in ones."""
+    runtime_annotations: Annotated[frozenset[str], texts(64).then(frozenset).if_absent(frozenset())]
+    """The runtime's annotations that pods may set, such as ``io.katacontainers.config.hypervisor.cc_init_data``."""
+    worker: Annotated[WorkerSettings, section(WorkerSettings)]
+    """The container that is added to pods."""
 
     def names_a_key(self, variable: str) -> bool:
         """Whether an environment variable seems to contain a key, by its name. Very long names count as such."""
@@ -111,141 +231,39 @@ def load_config(path: Path) -> tuple[ListenConfig, AdmissionSettings]:
 
 def parse_config(data: bytes, base: Path) -> tuple[ListenConfig, AdmissionSettings]:
     """Parses admission.toml. Raises :class:`MalformedError`, which names the wrong member."""
-    fields = parse_toml(data, "admission.toml")
-    host, port = _address(fields.text("listen", max_length=300))
-    listen = ListenConfig(
-        host=host,
-        port=port,
-        certificate=base / fields.text("tls_certificate", max_length=4096),
-        key=base / fields.text("tls_key", max_length=4096),
-        reload_seconds=fields.integer("reload_seconds", 1, 3600) if "reload_seconds" in fields else 10,
-        grace_seconds=fields.integer("grace_seconds", 1, 600) if "grace_seconds" in fields else 10,
-    )
-    classes = _names(fields, "runtime_classes", 64)
-    selector = _map(fields.object("node_selector"), "node_selector", _LABEL_VALUE, minimum=1)
-    patterns = fields.texts("key_names", max_items=64) if "key_names" in fields else _KEY_NAMES
-    annotations = fields.texts("runtime_annotations", max_items=64) if "runtime_annotations" in fields else ()
-    others = _other_digests(fields)
-    worker = _worker(fields.object("worker"), classes)
+    fields = parse_toml(data, _FILE)
+    host, port = take_values(ListenAddress, fields)["listen"]
+    listen = ListenConfig(host, port, **take_values(ListenConfig, fields, base))
+    values = take_values(AdmissionSettings, fields)
     fields.done()
-    return listen, AdmissionSettings(
-        runtime_classes=classes,
-        node_selector=selector,
-        other_digests=others,
-        key_names=tuple(_pattern(each) for each in patterns),
-        runtime_annotations=frozenset(annotations),
-        worker=worker,
-    )
+    values["key_names"] = tuple(map(_pattern, values["key_names"]))
+    values["worker"] = _worker(values["worker"], values["runtime_classes"])
+    return listen, AdmissionSettings(**values)
 
 
 def _worker(fields: Fields, classes: tuple[str, ...]) -> WorkerSettings:
-    image = fields.text("image", max_length=400)
-    pinned = PINNED.fullmatch(image)
+    has_devices = "devices" in fields
+    worker = read_table(WorkerSettings, fields)
+    pinned = PINNED.fullmatch(worker.image)
     if pinned is None:
-        _fail("worker.image", "an image with a digest: name@sha256:…", image)
-    digests = _digests(fields.texts("digests", max_items=64, min_items=1), "worker.digests")
-    if pinned[1] not in digests:
+        _fail("worker.image", "an image with a digest: name@sha256:…", worker.image)
+    if pinned[1] not in worker.digests:
         _fail("worker.image", "a digest from worker.digests", pinned[1])
-    memory = fields.text("memory", max_length=16)
-    size = _MEMORY.fullmatch(memory)
-    if size is None or (size[2] != "Ti" and int(size[1]) % 1024 == 0):
-        _fail("worker.memory", "a size such as 512Mi or 4Gi, in the largest unit that divides it", memory)
-    user = fields.integer("run_as_user", 0, 2**31 - 1)
-    worker = WorkerSettings(
-        image=image,
-        digests=digests,
-        config_map=_name(fields.text("config_map"), "worker.config_map"),
-        tls_secret=_name(fields.text("tls_secret"), "worker.tls_secret"),
-        memory=memory,
-        run_as_user=user,
-        limits=_map(fields.object("limits"), "worker.limits", _QUANTITY, minimum=1),
-        requests=_map(fields.object("requests"), "worker.requests", _QUANTITY) if "requests" in fields else {},
-        devices=_devices(fields, classes, user),
-        namespaces=fields.boolean("namespaces") if "namespaces" in fields else False,
-        nodes=fields.boolean("nodes") if "nodes" in fields else False,
-        stream=fields.boolean("stream") if "stream" in fields else False,
-    )
-    fields.done()
+    for name in worker.devices.keys() - set(classes):
+        _fail("worker.devices", "names from runtime_classes", name)
     if worker.nodes and not worker.namespaces:
         raise MalformedError(Reason.MALFORMED, "worker.nodes needs namespaces", expected="worker.namespaces = true")
     if worker.stream and not worker.namespaces:
         raise MalformedError(Reason.MALFORMED, "worker.stream needs namespaces", expected="worker.namespaces = true")
-    return worker
+    # Kata's guest lets only root open the devices.
+    return worker if has_devices or worker.run_as_user != 0 else replace(worker, devices=_kata_devices(classes))
 
 
-def _devices(fields: Fields, classes: tuple[str, ...], user: int) -> dict[str, str]:
-    """``[worker.devices]``. The default is for root only, because Kata's guest lets nobody else open the devices."""
-    if "devices" in fields:
-        found = _map(fields.object("devices"), "worker.devices", _DEVICE)
-        for name in found.keys() - set(classes):
-            _fail("worker.devices", "names from runtime_classes", name)
-        return found
-    found = {}
+def _kata_devices(classes: tuple[str, ...]) -> dict[str, str]:
+    devices = {}
     for name in classes:
         words = name.split("-")
         for word, device in _KATA_DEVICES.items():
-            if user == 0 and words[0] == "kata" and word in words:
-                found[name] = device
-    return found
-
-
-def _other_digests(fields: Fields) -> frozenset[str] | None:
-    """``other_images = "pinned"`` or a list of digests."""
-    value = fields.raw("other_images")
-    if value == "pinned":
-        return None
-    if not isinstance(value, list) or len(value) > 4096:
-        _fail("other_images", '"pinned" or a list of digests', type(value).__name__)
-    return _digests(tuple(str(each) for each in value), "other_images")
-
-
-def _digests(values: tuple[str, ...], what: str) -> frozenset[str]:
-    for value in values:
-        if not DIGEST.fullmatch(value):
-            _fail(what, "digests: sha256: and 64 lower-case hex digits", value)
-    return frozenset(values)
-
-
-def _names(fields: Fields, name: str, maximum: int) -> tuple[str, ...]:
-    values = fields.texts(name, max_items=maximum, min_items=1)
-    return tuple(_name(value, name) for value in values)
-
-
-def _name(value: str, what: str) -> str:
-    if not _NAME.fullmatch(value):
-        _fail(what, "the name of a Kubernetes object", value)
-    return value
-
-
-def _map(fields: Fields, what: str, values: re.Pattern[str], minimum: int = 0) -> dict[str, str]:
-    found = {}
-    for name in fields.names():
-        if not _LABEL.fullmatch(name):
-            _fail(what, "names such as example.com/name", name)
-        value = fields.text(name, allow_empty=True)
-        if not values.fullmatch(value):
-            _fail(f"{what}.{name}", "a valid Kubernetes value", value)
-        found[name] = value
-    if len(found) < minimum:
-        _fail(what, f"at least {minimum} entry", "none")
-    return found
-
-
-def _pattern(text: str) -> re.Pattern[str]:
-    try:
-        return re.compile(text, re.IGNORECASE | re.ASCII)
-    except (re.error, RecursionError, OverflowError):
-        _fail("key_names", "regular expressions", text)
-
-
-def _address(text: str) -> tuple[str, int]:
-    host, _, port = text.rpartition(":")
-    if not _ADDRESS.fullmatch(text) or int(port) > 65535:
-        _fail("listen", "host:port", text)
-    return host.strip("[]"), int(port)
-
-
-def _fail(name: str, expected: str, actual: str) -> NoReturn:
-    raise MalformedError(
-        Reason.MALFORMED, f"admission.toml: bad field {name!r}", expected=expected, actual=actual[:100] or "nothing"
-    )
+            if words[0] == "kata" and word in words:
+                devices[name] = device
+    return devices

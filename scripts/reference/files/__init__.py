@@ -3,13 +3,13 @@
 from keyquorum.addons.gateway.config import GatewayConfig
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.services.folder import ServiceFile
+from keyquorum_admission.config import AdmissionSettings, ListenAddress, ListenConfig
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_gpu_worker.config import SECTIONS, WorkerConfig, source_class
 from keyquorum_gpu_worker.services.settings import AgentSettings
 from scripts.reference.declaration import declared_file, with_sections
 from scripts.reference.files import (
-    admission,
     cluster,
     collateral,
     controls,
@@ -18,7 +18,7 @@ from scripts.reference.files import (
 )
 
 FILES = (
-    admission.FILE,
+    declared_file("admission.toml", "configuration.md", ListenAddress, ListenConfig, AdmissionSettings),
     declared_file("agent.toml", "configuration.md", AgentSettings),
     cluster.FILE,
     collateral.FILE,
