@@ -3,28 +3,10 @@
 The profile is a TOML file. Paths in it are relative to its folder. The client trusts two pinned values: the operators'
 identities, and the SHA-256 of the roster that these operators signed. The user gets both over a channel that the
 coordinator does not control, and the coordinator cannot change them. A folder ``rosters`` next to the roster holds
-earlier rosters, which verify the keys that were made under them::
+earlier rosters, which verify the keys that were made under them.
 
-    cluster = "demo"
-    coordinator = "127.0.0.1:7443"
-    coordinator_name = "main"
-    roster = "roster.json"
-    roster_sha256 = "…"
-    operators = "operators.json"
-    state_dir = "state"
-
-    [owner]
-    name = "alice"
-    key = "alice.key.json"
-    tls_certificate = "alice-cert.pem"
-    tls_key = "alice-key.pem"
-
-With ``acts_for = "NAME"`` in that section, or the variable ``KEYQUORUM_FOR``, the owner acts for another name.
-
-A workload has a section ``[workload]`` in its place (docs/guides/owner/workloads.md).
-
-An operator has a section ``[operator]`` with the same members. A profile needs at least one of the two sections. To run
-drills, add ``drill = "drill.pub.json"``: the coordinator's drill identity, which must have signed each drill report.
+:mod:`keyquorum.cluster.files.profile_settings` declares the settings. A profile needs a section ``[owner]``, a section
+``[operator]`` or both. A workload has a section ``[workload]`` in their place (docs/guides/owner/workloads.md).
 """
 
 from __future__ import annotations
@@ -35,16 +17,18 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.files.closed_epochs import EndedEpochs
 from keyquorum.cluster.files.keyfiles import read_public_keys
+from keyquorum.cluster.files.profile_settings import OperatorSection, OwnerSection, ProfileFile
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.commit_quorums import is_commit_quorum
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import PRINCIPAL, check
+from keyquorum_core.encoding.setting_fields import read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
@@ -264,34 +248,32 @@ def load_profile(
     file = find_profile(path).absolute()  # the program may change its working folder later
     base, stamp = file.parent, _stamp(file)
     fields = parse_toml(read_bytes(file, "profile"), f"profile {file}")
-    cluster = fields.text("cluster", max_length=64)
-    coordinator = fields.text("coordinator")
-    coordinator_name = fields.text("coordinator_name", max_length=64)
-    roster_path = base / fields.text("roster", max_length=4096)
-    pin = fields.hex("roster_sha256", 32).hex()
-    operators, threshold = parse_operators(
-        read_bytes(base / fields.text("operators", max_length=4096), "operators file")
-    )
-    owner = _principal(fields, "owner", base)
-    operator = _principal(fields, "operator", base)
-    if "workload" in fields:
+    written = read_table(ProfileFile, fields, base)
+    cluster, pin = written.cluster, written.roster_sha256
+    operators, threshold = parse_operators(read_bytes(written.operators, "operators file"))
+    owner = None if written.owner is None else _owner(read_table(OwnerSection, written.owner, base))
+    operator = None
+    if written.operator is not None:
+        operator = _principal("operator", read_table(OperatorSection, written.operator, base))
+    if written.workload is not None:
         if owner is not None or operator is not None:
             raise MalformedError(Reason.MALFORMED, "a profile with [workload] can have neither [owner] nor [operator]")
-        owner = _workload(fields.object("workload"), file, cluster, int(time.time()) if now is None else now)
-    if owner is not None and owner.workload is not None and "state_dir" not in fields:
+        owner = _workload(written.workload, file, cluster, int(time.time()) if now is None else now)
+    if written.state_dir is not None:
+        state_dir = written.state_dir
+    elif owner is not None and owner.workload is not None:
         state_dir = owner.workload.temporary_folder()
     else:
-        state_dir = base / fields.text("state_dir", max_length=4096)
-    drill = read_public_keys(base / fields.text("drill", max_length=4096)).identity if "drill" in fields else None
-    default_key = fields.text("default_key", max_length=64) if "default_key" in fields else ""
-    fields.done()
+        message = f"{fields.what}: field 'state_dir' is missing"
+        raise MalformedError(Reason.MALFORMED, message, expected="string", actual="nothing")
+    drill = None if written.drill is None else read_public_keys(written.drill).identity
     if owner is None and operator is None:
         raise MalformedError(
             Reason.MALFORMED,
             "the profile names neither an owner nor an operator",
             expected="a section [owner] or [operator]",
         )
-    envelope = read_bytes(roster_path, "roster", MAX_ROSTER)
+    envelope = read_bytes(written.roster, "roster", MAX_ROSTER)
     at = int(time.time()) if now is None else now
     if expired:
         at = min(at, peek_roster(envelope).expires_at - 1)
@@ -306,8 +288,8 @@ def load_profile(
         )
     return Profile(
         cluster,
-        coordinator,
-        coordinator_name,
+        written.coordinator,
+        written.coordinator_name,
         roster,
         envelope,
         roster.quorum_of(),
@@ -315,10 +297,10 @@ def load_profile(
         operator,
         state_dir,
         drill,
-        _earlier(roster, roster_path.parent / ROSTERS),
+        _earlier(roster, written.roster.parent / ROSTERS),
         path=file,
         stamp=stamp,
-        default_key=default_key,
+        default_key=written.default_key,
     )
 
 
@@ -458,19 +440,16 @@ def _workload(section: Fields, file: Path, cluster: str, now: int) -> Principal:
     return Principal("owner", settings.acts_for, file, workload.tls, settings.name, workload)
 
 
-def _principal(fields: Fields, role: str, base: Path) -> Principal | None:
-    if role not in fields:
-        return None
-    section = fields.object(role)
-    name = section.text("name", max_length=64)
-    key_file = base / section.text("key", max_length=4096)
-    paths = [base / section.text(member, max_length=4096) for member in ("tls_certificate", "tls_key")]
-    acts_for = section.text("acts_for", max_length=64) if role == "owner" and "acts_for" in section else ""
-    section.done()
-    files = CallerFiles([(paths[0], paths[1])], f"{role} {name}")
+def _principal(role: str, section: OperatorSection) -> Principal:
+    files = CallerFiles([(section.tls_certificate, section.tls_key)], f"{role} {section.name}")
     files.look()
-    acts_for = os.environ.get(ACTS_FOR_VARIABLE, acts_for) if role == "owner" else ""
-    if acts_for in ("", name):
-        return Principal(role, name, key_file, files)
+    return Principal(role, section.name, section.key, files)
+
+
+def _owner(section: OwnerSection) -> Principal:
+    owner = _principal("owner", section)
+    acts_for = os.environ.get(ACTS_FOR_VARIABLE, section.acts_for)
+    if acts_for in ("", owner.name):
+        return owner
     check(PRINCIPAL, acts_for, f"name to act for ({ACTS_FOR_VARIABLE}, or acts_for in the profile)")
-    return Principal(role, acts_for, key_file, files, name)
+    return replace(owner, name=acts_for, actor=owner.name)

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import MISSING
 from functools import cache
 from inspect import get_annotations
@@ -61,6 +61,10 @@ class Setting(NamedTuple):
 
     def named(self, key: str) -> Setting:
         return self._replace(key=key)
+
+    def with_settings(self, declaration: Callable[[], type]) -> Setting:
+        """A value that can be a table with the settings of the class that ``declaration`` returns."""
+        return self._replace(table=declaration)
 
     def if_absent(self, value: object) -> Setting:
         return self._replace(absent=value)
@@ -238,12 +242,24 @@ declared: Callable[[type], tuple[Declared, ...]] = cache(_declared)
 """The settings of a class, in the order of their declaration."""
 
 
-def take_given(declaration: type, fields: Fields) -> dict[str, Any]:
-    """The values of the settings that ``fields`` has, by attribute. It leaves out inline classes and all defaults."""
+def take_given(declaration: type, fields: Fields, only: Collection[str] | None = None) -> dict[str, Any]:
+    """The values of the settings that ``fields`` has, by attribute. It leaves out inline classes and all defaults.
+
+    Give their keys as ``only`` if another setting decides which ones the table may have.
+    """
     return {
         setting.attribute: setting.kind.read(fields, setting.key)
         for setting in declared(declaration)
-        if not setting.kind.is_inline and setting.key in fields
+        if not setting.kind.is_inline and (only is None or setting.key in only) and setting.key in fields
+    }
+
+
+def take_required(declaration: type, fields: Fields) -> dict[str, Any]:
+    """The values of the required settings, by attribute."""
+    return {
+        setting.attribute: setting.kind.read(fields, setting.key)
+        for setting in declared(declaration)
+        if setting.is_required
     }
 
 

@@ -1,6 +1,7 @@
 """A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
 
 from keyquorum.addons.gateway.config import GatewayConfig
+from keyquorum.cluster.files.profile_settings import ProfileFile
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.services.folder import ServiceFile
 from keyquorum_admission.config import AdmissionSettings, ListenAddress, ListenConfig
@@ -14,7 +15,6 @@ from scripts.reference.files import (
     collateral,
     controls,
     pipeline,
-    profile,
 )
 
 FILES = (
@@ -28,7 +28,7 @@ FILES = (
     declared_file("gateway.toml", "configuration.md", GatewayConfig),
     declared_file("job.toml", "job-toml.md", JobSettings, first_table="what runs"),
     pipeline.FILE,
-    profile.FILE,
+    declared_file("profile.toml", "configuration.md", ProfileFile),
     declared_file("service.toml", "service-toml.md", ServiceFile, first_table="what runs"),
     with_sections(
         declared_file("worker.toml", "configuration.md", WorkerConfig),
