@@ -1,5 +1,6 @@
 """A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
 
+from keyquorum.addons.collateral.folder import CollateralFile
 from keyquorum.addons.gateway.config import GatewayConfig
 from keyquorum.cluster.files.profile_settings import ProfileFile
 from keyquorum.jobs.folders.settings import JobSettings
@@ -12,7 +13,6 @@ from keyquorum_gpu_worker.services.settings import AgentSettings
 from scripts.reference.declaration import declared_file, with_sections
 from scripts.reference.files import (
     cluster,
-    collateral,
     controls,
     pipeline,
 )
@@ -21,7 +21,7 @@ FILES = (
     declared_file("admission.toml", "configuration.md", ListenAddress, ListenConfig, AdmissionSettings),
     declared_file("agent.toml", "configuration.md", AgentSettings),
     cluster.FILE,
-    collateral.FILE,
+    declared_file("collateral.toml", "configuration.md", CollateralFile),
     controls.FILE,
     declared_file("coordinator.toml", "configuration.md", CoordinatorConfig),
     declared_file("custodian.toml", "configuration.md", CustodianConfig),
