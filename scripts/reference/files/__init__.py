@@ -2,6 +2,7 @@
 
 from keyquorum.addons.collateral.folder import CollateralFile
 from keyquorum.addons.gateway.config import GatewayConfig
+from keyquorum.admin.proposals.cluster_file import ClusterFile
 from keyquorum.cluster.files.profile_settings import ProfileFile
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.services.folder import ServiceFile
@@ -12,7 +13,6 @@ from keyquorum_gpu_worker.config import SECTIONS, WorkerConfig, source_class
 from keyquorum_gpu_worker.services.settings import AgentSettings
 from scripts.reference.declaration import declared_file, with_sections
 from scripts.reference.files import (
-    cluster,
     controls,
     pipeline,
 )
@@ -20,7 +20,7 @@ from scripts.reference.files import (
 FILES = (
     declared_file("admission.toml", "configuration.md", ListenAddress, ListenConfig, AdmissionSettings),
     declared_file("agent.toml", "configuration.md", AgentSettings),
-    cluster.FILE,
+    declared_file("cluster.yaml", "cluster-yaml.md", ClusterFile),
     declared_file("collateral.toml", "configuration.md", CollateralFile),
     controls.FILE,
     declared_file("coordinator.toml", "configuration.md", CoordinatorConfig),

@@ -1,17 +1,19 @@
-"""Reads ``cluster.yaml``, in which operators describe the cluster that they want (docs/reference/configuration.md)."""
+"""Reads ``cluster.yaml``, in which operators describe the cluster that they want (docs/reference/cluster-yaml.md)."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
+from keyquorum.admin.proposals.cluster_file import ClusterFile, WorkerEntry
 from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.encoding.names import PRINCIPAL, check
+from keyquorum_core.encoding.setting_fields import declared, read_table, take_given
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.joining.fingerprint_phrase import parse_phrase
-from keyquorum_core.joining.pools import MAX_REPLICAS, replica_names
+from keyquorum_core.joining.pools import replica_names
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 
@@ -49,50 +51,53 @@ class Declaration:
 def read_declaration(data: bytes) -> Declaration:
     """Raises :class:`MalformedError`, which names the wrong member."""
     top = Fields(load_document(data, _WHAT), _WHAT)
-    regions = list(top.texts("regions", min_items=1, max_items=256)) if "regions" in top else []
+    has_threshold = "operator_threshold" in top
+    file = read_table(ClusterFile, top)
+    regions = list(file.regions)
     members: dict[str, dict[str, str]] = {}
     machines, pools = {}, {}
-    for role in ("operator", "custodian", *(each for each in ("owner", "worker") if f"{each}s" in top)):
+    roles = {"operator": file.operators, "custodian": file.custodians, "owner": file.owners, "worker": file.workers}
+    for role, listed in roles.items():
+        if listed is None:
+            continue
         members[role] = {}
-        for name, value in top.object(f"{role}s").rest().items():
+        for name, value in listed.rest().items():
             check(PRINCIPAL, name, f"name of a {role} in {_WHAT}")
             if role == "worker":
                 entry = dict(value) if isinstance(value, dict) else {"words": value}
                 value = entry.pop("words", None)
                 if "replicas" in entry:
-                    count = Fields(entry, f"{_WHAT}.workers.{name}").integer("replicas", 0, MAX_REPLICAS)
-                    pools[name] = replica_names(name, count)
+                    pool = take_given(WorkerEntry, Fields(entry, f"{_WHAT}.workers.{name}"), only=["replicas"])
+                    pools[name] = replica_names(name, pool["replicas"])
                     del entry["replicas"]
                     if len(regions) != 1:  # most pools are no machine, and need no region
                         entry.setdefault("region", "")
                 machines[name] = _machine(name, entry, regions)
             members[role][name] = "" if value is None else parse_phrase(str(value), f"{role} {name}")
     count = len(members["operator"])
-    threshold = top.integer("operator_threshold", 1, count) if "operator_threshold" in top else count // 2 + 1
-    quorum, evidence = top.raw("quorum"), top.raw("evidence") if "evidence" in top else ""
+    threshold = count // 2 + 1
+    if has_threshold:
+        threshold = Fields(vars(file), _WHAT).integer("operator_threshold", 1, count)
+    evidence, given = file.evidence, file.classifications
     if not isinstance(evidence, str | dict):
         raise _bad("bad evidence", "development, reference values, or the path of a file with them")
-    given = top.raw("classifications") if "classifications" in top else ""
     if isinstance(given, str) and regions:
         raise _bad("regions would limit nothing", "classifications that are listed in this file, or no regions")
-    declared = Declaration(
-        top.text("cluster"),
-        parse_phrase(top.text("coordinator"), "the coordinator"),
+    return Declaration(
+        file.cluster,
+        parse_phrase(file.coordinator, "the coordinator"),
         members,
         threshold,
-        quorum if isinstance(quorum, dict) else {"at_least": quorum},
+        file.quorum if isinstance(file.quorum, dict) else {"at_least": file.quorum},
         given if isinstance(given, str) else _policies(given, regions, evidence == DEVELOPMENT, threshold),
         evidence,
         machines,
         pools,
-        str(top.raw("oldest_release")) if "oldest_release" in top else None,  # YAML reads 0.3 as a number
-        addresses=_addresses(top.object("addresses"), members["custodian"]) if "addresses" in top else {},
-        log_url=top.text("log_url", max_length=2048) if "log_url" in top else None,
+        file.oldest_release,
+        addresses={} if file.addresses is None else _addresses(file.addresses, members["custodian"]),
+        log_url=file.log_url,
+        issuers=file.issuers,
     )
-    if "issuers" in top:
-        declared = replace(declared, issuers=top.object("issuers").rest())
-    top.done()
-    return declared
 
 
 def _addresses(given: Fields, custodians: Mapping[str, str]) -> dict[str, str]:
@@ -104,8 +109,8 @@ def _addresses(given: Fields, custodians: Mapping[str, str]) -> dict[str, str]:
 def _machine(name: str, given: Mapping[str, object], regions: list[str]) -> dict[str, object]:
     if "region" not in given and len(regions) != 1:
         raise _bad(f"the region of worker {name} is missing", f"{name}: {{words: …, region: …}}")
-    defaults = dict.fromkeys(("provider", "model", "owner"), "unknown") | {"region": "".join(regions)}
-    return {**defaults, **given, "name": name}
+    defaults = {setting.key: setting.default for setting in declared(WorkerEntry) if setting.default}
+    return {**defaults, "region": "".join(regions), **given, "name": name}
 
 
 def _policies(given: object, regions: list[str], development: bool, threshold: int) -> dict[str, str]:
