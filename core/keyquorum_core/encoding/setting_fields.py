@@ -254,12 +254,12 @@ def take_given(declaration: type, fields: Fields, only: Collection[str] | None =
     }
 
 
-def take_required(declaration: type, fields: Fields) -> dict[str, Any]:
-    """The values of the required settings, by attribute."""
+def take_required(declaration: type, fields: Fields, keys: Collection[str] | None = None) -> dict[str, Any]:
+    """The values of the required settings, by attribute. Give ``keys`` if another setting decides which those are."""
     return {
         setting.attribute: setting.kind.read(fields, setting.key)
         for setting in declared(declaration)
-        if setting.is_required
+        if (setting.is_required if keys is None else setting.key in keys)
     }
 
 

@@ -2,6 +2,7 @@
 
 from keyquorum.addons.collateral.folder import CollateralFile
 from keyquorum.addons.gateway.config import GatewayConfig
+from keyquorum.addons.prepare.pipeline import PipelineFile
 from keyquorum.admin.proposals.cluster_file import ClusterFile
 from keyquorum.cluster.files.profile_settings import ProfileFile
 from keyquorum.jobs.folders.settings import JobSettings
@@ -14,7 +15,6 @@ from keyquorum_gpu_worker.services.settings import AgentSettings
 from scripts.reference.declaration import declared_file, with_sections
 from scripts.reference.files import (
     controls,
-    pipeline,
 )
 
 FILES = (
@@ -27,7 +27,7 @@ FILES = (
     declared_file("custodian.toml", "configuration.md", CustodianConfig),
     declared_file("gateway.toml", "configuration.md", GatewayConfig),
     declared_file("job.toml", "job-toml.md", JobSettings, first_table="what runs"),
-    pipeline.FILE,
+    declared_file("pipeline.toml", "pipeline.md", PipelineFile, first_table="rows"),
     declared_file("profile.toml", "configuration.md", ProfileFile),
     declared_file("service.toml", "service-toml.md", ServiceFile, first_table="what runs"),
     with_sections(

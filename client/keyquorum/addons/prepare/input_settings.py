@@ -5,24 +5,16 @@ from __future__ import annotations
 import re
 import unicodedata
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
 
+from keyquorum_core.encoding.setting_fields import TEXT, bad_setting, choice, read_table, texts
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import MalformedError, Reason
 
 SEPARATORS: Final = (",", ";", "\t", "|")
 SPACES: Final = "\0\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000\ufeff" + "".join(
     map(chr, range(0x2000, 0x200C))
 )
 """The characters that the normal form removes from both ends. Tokens depend on this list."""
-_CHOICES: Final = {
-    "normal_form": ("nfc-trim", "none"),
-    "separator": SEPARATORS,
-    "decimal": (".", ","),
-    "date_order": ("dmy", "mdy"),
-    "last_row": ("data", "totals"),
-    "blank_rows": ("skip", "keep"),
-}
 
 
 def normal(text: str) -> str:
@@ -31,19 +23,37 @@ def normal(text: str) -> str:
     return unicodedata.normalize("NFC", re.sub(r"\r\n?", "\n", spaced))
 
 
+def _encoding(fields: Fields, name: str) -> str:
+    encoding = fields.text(name)
+    try:
+        "".encode(encoding)
+    except (LookupError, ValueError):
+        raise bad_setting(fields, name, "a name such as windows-1252 or shift_jis", encoding) from None
+    return encoding
+
+
 @dataclass(frozen=True, slots=True)
 class InputSettings:
-    """The members of ``[input]``. An empty text means that the value must be clear from the file."""
+    """The settings in ``[input]``. An empty string means that the value must be clear from the file."""
 
-    missing: tuple[str, ...] = ()
-    normal_form: str = "nfc-trim"
-    encoding: str = ""
-    separator: str = ""
-    decimal: str = ""
-    date_order: str = ""
-    sheet: str = ""
-    last_row: str = ""
-    blank_rows: str = "skip"
+    missing: Annotated[tuple[str, ...], texts(64)] = ()
+    """Cells that count as empty, such as ``n/a`` or Excel's ``#N/A``."""
+    normal_form: Annotated[str, choice("nfc-trim", "none")] = "nfc-trim"
+    """``nfc-trim`` trims and composes text. ``none`` keeps it as it is."""
+    encoding: Annotated[str, TEXT.read_by(_encoding)] = ""
+    """Another code page, such as ``windows-1252``. Default: Unicode."""
+    separator: Annotated[str, choice(*SEPARATORS)._replace(words="string")] = ""
+    """A comma, a semicolon, a tab or a vertical bar. Default: recognised."""
+    decimal: Annotated[str, choice(".", ",")] = ""
+    """How to read ``1,234``. Default: recognised."""
+    date_order: Annotated[str, choice("dmy", "mdy")] = ""
+    """How to read ``01/02/2026``. Default: recognised."""
+    sheet: Annotated[str, TEXT] = ""
+    """The sheet of an Excel file. Default: the only one that fits."""
+    last_row: Annotated[str, choice("data", "totals")] = ""
+    """What a last row "Total" is. ``totals`` leaves it out."""
+    blank_rows: Annotated[str, choice("skip", "keep")] = "skip"
+    """What happens to empty rows."""
 
     @property
     def normalises(self) -> bool:
@@ -56,23 +66,4 @@ class InputSettings:
     @staticmethod
     def read(fields: Fields) -> InputSettings:
         """Raises :class:`MalformedError`, which names the wrong member and its valid values."""
-        given = {name: fields.text(name) for name in ("encoding", "sheet") if name in fields}
-        for name, choices in _CHOICES.items():
-            if name in fields:
-                value = fields.raw(name)
-                if value not in choices:
-                    raise _bad(name, " or ".join(map(ascii, choices)), value)
-                given[name] = str(value)
-        try:
-            "".encode(given.get("encoding", "utf-8"))
-        except (LookupError, ValueError):
-            raise _bad("encoding", "a name such as windows-1252 or shift_jis", given["encoding"]) from None
-        missing = fields.texts("missing", max_items=64) if "missing" in fields else ()
-        fields.done()
-        return InputSettings(missing, **given)
-
-
-def _bad(name: str, expected: str, value: object) -> MalformedError:
-    return MalformedError(
-        Reason.MALFORMED, f"pipeline.input: bad field {name!r}", expected=expected, actual=ascii(value)[:40]
-    )
+        return read_table(InputSettings, fields)

@@ -10,15 +10,37 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from decimal import Decimal, InvalidOperation
 from itertools import pairwise
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from keyquorum.addons.prepare.input_settings import InputSettings
-from keyquorum_core.encoding.names import KEY_ID, check
+from keyquorum_core.encoding.names import KEY_ID
+from keyquorum_core.encoding.setting_fields import (
+    INTEGER,
+    NUMBER,
+    NUMBERS,
+    TABLE,
+    TEXT,
+    SettingsTable,
+    Topic,
+    by_name,
+    choice,
+    hex_bytes,
+    integer,
+    items,
+    matching,
+    read_table,
+    table,
+    tables,
+    take_given,
+    take_required,
+    text,
+    texts,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
@@ -29,8 +51,16 @@ MAX_COLUMNS: Final = 1024
 MICRO: Final = 1_000_000
 CSV_TYPES: Final = ("string", "int64", "float64", "bool", "date", "timestamp")
 UNITS: Final = ("year", "quarter", "month", "week", "day", "hour")
-AGGREGATES: Final = ("count", "sum", "mean", "histogram")
 _LARGEST: Final = 2**62
+_PROJECTION_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,63}", re.ASCII)
+_WAYS_TO_GENERALISE: Final = ("bins", "date", "prefix", "categories")
+_NEEDED_BY_AGGREGATES: Final = {
+    "count": (),
+    "sum": ("column", "bounds"),
+    "mean": ("column", "bounds"),
+    "histogram": ("column", "edges"),
+}
+AGGREGATES: Final = tuple(_NEEDED_BY_AGGREGATES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,15 +114,16 @@ Column: TypeAlias = Keep | Drop | Tokenize | Generalise | Mask
 
 @dataclass(frozen=True, slots=True)
 class Projection:
-    """A random projection of numeric ``columns`` to the new columns ``NAME_0 … NAME_(dimensions-1)``.
+    """A random projection of numeric ``columns`` to the new columns ``NAME_0 … NAME_(dimensions-1)``."""
 
-    ``missing`` replaces null, NaN and infinity. If it is ``None``, they are refused.
-    """
-
-    name: str
-    columns: tuple[str, ...]
-    dimensions: int
-    missing: float | None
+    name: Annotated[str, matching(_PROJECTION_NAME, "projection name")]
+    """The new columns are ``NAME_0``, ``NAME_1`` and so on."""
+    columns: Annotated[tuple[str, ...], texts(MAX_COLUMNS, min_items=1, max_length=128)]
+    """The numeric columns that it replaces."""
+    dimensions: Annotated[int, integer(1, 512)]
+    """The number of new columns."""
+    missing: Annotated[float | None, NUMBER.if_absent(None)]
+    """Stands for null, NaN and infinity. Default: they are refused."""
 
     def names(self) -> tuple[str, ...]:
         return tuple(f"{self.name}_{number}" for number in range(self.dimensions))
@@ -120,13 +151,18 @@ class Aggregate:
 
 @dataclass(frozen=True, slots=True)
 class PipelineKeySettings:
-    """The key for tokens and projections. If ``epoch`` is ``None``, the active epoch is used. ``key_check`` is hex."""
+    """The table ``[keys]``: the key for tokens and projections."""
 
-    key: str
-    classification: str
-    export_control: str = ""
-    epoch: int | None = None
-    key_check: str = ""
+    key: Annotated[str, matching(KEY_ID, "key id")]
+    """The cluster's key, for tokens and projections."""
+    classification: Annotated[str, text(32)]
+    """The kind of data, for the custodians' policies."""
+    export_control: Annotated[str, text(allow_empty=True)] = ""
+    """Its export control class."""
+    epoch: Annotated[int | None, INTEGER] = None
+    """Another epoch gives other tokens. Default: the active one."""
+    key_check: Annotated[str, hex_bytes(16).then(bytes.hex)] = ""
+    """Finds the same key with fewer custodians."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,21 +224,17 @@ def parse_pipeline(data: bytes) -> Pipeline:
         raise MalformedError(
             Reason.TOO_LARGE, "the pipeline is too large", expected=f"at most {MAX_PIPELINE} bytes", actual=len(data)
         )
-    fields = parse_toml(data, "pipeline", Decimal)
-    name = fields.text("name", max_length=64)
-    check(KEY_ID, name, "pipeline name")
-    dataset = fields.text("dataset", max_length=64) if "dataset" in fields else ""
-    if dataset:
-        check(KEY_ID, dataset, "data set id")
-    settings = InputSettings.read(fields.object("input")) if "input" in fields else InputSettings()
-    columns = {each: _column(fields_of, each, settings) for each, fields_of in _tables(fields, "columns")}
-    types = _types(fields)
-    projections = tuple(_projection(each) for each in _items(fields, "project"))
-    aggregates = tuple(_aggregate(each, settings) for each in _items(fields, "aggregate"))
-    keys = _keys(fields.object("keys")) if "keys" in fields else None
-    fields.done()
+    file = read_table(PipelineFile, parse_toml(data, "pipeline", Decimal))
     pipeline = Pipeline(
-        name, hashlib.sha256(data).hexdigest(), dataset, columns, types, projections, aggregates, keys, settings
+        name=file.name,
+        sha256=hashlib.sha256(data).hexdigest(),
+        dataset=file.dataset,
+        columns={name: _column(fields, name, file.input) for name, fields in file.columns},
+        types=dict(file.types),
+        projections=tuple(map(_projection, file.project)),
+        aggregates=tuple(_aggregate(fields, file.input) for fields in file.aggregate),
+        keys=file.keys,
+        input=file.input,
     )
     _check_whole(pipeline)
     return pipeline
@@ -244,17 +276,12 @@ def _check_whole(pipeline: Pipeline) -> None:
 
 
 def _tables(fields: Fields, name: str) -> list[tuple[str, Fields]]:
-    if name not in fields:
-        return []
-    tables = fields.object(name)
-    found = tables.names()
-    for each in found:
-        _check_name(each)
-    return [(each, tables.object(each)) for each in found]
+    columns = fields.object(name)
+    return [(_check_name(column), columns.object(column)) for column in columns.names()]
 
 
 def _items(fields: Fields, name: str) -> list[Fields]:
-    return [Fields(each, name) for each in fields.list(name, max_items=256)] if name in fields else []
+    return [Fields(item, name) for item in fields.list(name, max_items=256)]
 
 
 def _check_name(name: str) -> str:
@@ -263,10 +290,8 @@ def _check_name(name: str) -> str:
     return name
 
 
-def _types(fields: Fields) -> dict[str, str]:
-    if "types" not in fields:
-        return {}
-    types = fields.object("types")
+def _types(fields: Fields, key: str) -> dict[str, str]:
+    types = fields.object(key)
     out = {}
     for name in types.names():
         out[name] = types.text(name)
@@ -275,16 +300,85 @@ def _types(fields: Fields) -> dict[str, str]:
     return out
 
 
+class _ColumnTable(SettingsTable):
+    """``do`` decides which of the other settings a column can have."""
+
+    do: Annotated[str, choice("keep", "drop", "tokenize", "generalise", "mask").read_by(text(32).read)]
+    """What happens to the column. ``generalise`` needs one of ``bins``, ``date``, ``prefix`` and ``categories``."""
+    domain: Annotated[str, text(64)] = ""
+    """``tokenize``: equal values get equal tokens in all columns of one domain. Default: the column's name."""
+    bins: Annotated[Sequence[object], items(NUMBERS, 4096, min_items=1)] = ()
+    """``generalise``: ascending edges."""
+    date: Annotated[str, choice(*UNITS).read_by(Fields.text)] = ""
+    """``generalise``: rounds down to this unit."""
+    prefix: Annotated[int, integer(1, 1024)] = 0
+    """``generalise``: keeps so many characters."""
+    categories: Annotated[Fields | None, TABLE] = None
+    """``generalise``: the category of each value."""
+    other: Annotated[str | None, text(allow_empty=True)] = None
+    """The category of all other values. Default: they are refused."""
+    keep_first: Annotated[int, integer(0, 1024)] = 0
+    """``mask``: so many characters stay."""
+    keep_last: Annotated[int, integer(0, 1024)] = 0
+    """``mask``: so many characters stay."""
+    character: Annotated[str, TEXT] = "*"
+    """``mask``: replaces the others."""
+
+    @classmethod
+    def take(cls, fields: Fields, *keys: str) -> _ColumnTable:
+        return cls(**take_given(cls, fields, only=keys))
+
+
+class _AggregateTable(SettingsTable):
+    """``what`` decides which of the other settings an aggregate can have."""
+
+    name: Annotated[str, text(64)]
+    """Its name in the output."""
+    what: Annotated[str, choice(*AGGREGATES).read_by(text(32).read)]
+    """Its kind."""
+    epsilon: Annotated[object, NUMBER]
+    """Its cost: up to 1000, with at most six decimals."""
+    column: Annotated[str, text(128).then(_check_name)] = ""
+    """The column. Every kind except ``count`` needs one."""
+    bounds: Annotated[Sequence[object], items(NUMBERS, 2, min_items=2)] = ()
+    """``sum`` and ``mean`` need both. A value beyond them counts as the bound."""
+    step: Annotated[object, NUMBER] = 1
+    """Sums are counted in whole steps, such as 0.01 for cents."""
+    edges: Annotated[Sequence[object], items(NUMBERS, 4096, min_items=1)] = ()
+    """``histogram`` needs two or more, in ascending order."""
+    missing: Annotated[object, NUMBER] = None
+    """Stands for null, NaN and infinity. Default: they are refused."""
+    group_by: Annotated[str, text(128).then(_check_name)] = ""
+    """A column whose groups each get the aggregate."""
+    groups: Annotated[tuple[str, ...], texts(4096, min_items=1)] = ()
+    """These groups. You declare them, so that their presence reveals nothing."""
+
+
+class PipelineFile(SettingsTable):
+    """The top level of a pipeline's file."""
+
+    input: Annotated[InputSettings, table(InputSettings), Topic("input")] = InputSettings()
+    types: Annotated[Mapping[str, str], by_name(choice(*CSV_TYPES), _types), Topic("input")] = {}
+    """The type of a column of CSV, Excel or JSON Lines. Default: ``string``."""
+    name: Annotated[str, matching(KEY_ID, "pipeline name")]
+    """The pipeline's name. It also names the key of its tokens."""
+    keys: Annotated[PipelineKeySettings | None, table(PipelineKeySettings)] = None
+    columns: Annotated[Sequence[tuple[str, Fields]], by_name(table(_ColumnTable), _tables)] = ()
+    project: Annotated[Sequence[Fields], tables(lambda: Projection).read_by(_items)] = ()
+    dataset: Annotated[str, matching(KEY_ID, "data set id"), Topic("aggregates")] = ""
+    """Whose privacy budget the aggregates spend. They need this field."""
+    aggregate: Annotated[Sequence[Fields], tables(lambda: _AggregateTable).read_by(_items), Topic("aggregates")] = ()
+
+
 def _column(fields: Fields, name: str, settings: InputSettings) -> Column:
-    what = fields.text("do", max_length=32)
+    what = take_required(_ColumnTable, fields)["do"]
     out: Column
     if what == "keep":
         out = Keep()
     elif what == "drop":
         out = Drop()
     elif what == "tokenize":
-        domain = fields.text("domain", max_length=64) if "domain" in fields else name
-        out = Tokenize(domain)
+        out = Tokenize(_ColumnTable.take(fields, "domain").domain or name)
     elif what == "generalise":
         out = _generalise(fields, name, settings)
     elif what == "mask":
@@ -296,7 +390,7 @@ def _column(fields: Fields, name: str, settings: InputSettings) -> Column:
 
 
 def _generalise(fields: Fields, name: str, settings: InputSettings) -> Generalise:
-    given = [each for each in ("bins", "date", "prefix", "categories") if each in fields]
+    given = [way for way in _WAYS_TO_GENERALISE if way in fields]
     where = f"columns.{name[:40]!a}"
     if len(given) != 1:
         raise _bad(
@@ -304,33 +398,32 @@ def _generalise(fields: Fields, name: str, settings: InputSettings) -> Generalis
             "one of bins, date, prefix, categories",
             ", ".join(given) or "none",
         )
-    if given == ["bins"]:
-        return Generalise(bins=_edges(fields, "bins", where))
-    if given == ["date"]:
-        unit = fields.text("date")
-        if unit not in UNITS:
-            raise _bad(f"{where}: unknown date unit", ", ".join(UNITS), ascii(unit[:40]))
-        return Generalise(date=unit)
-    if given == ["prefix"]:
-        return Generalise(prefix=fields.integer("prefix", 1, 1024))
-    table = fields.object("categories")
+    column = _ColumnTable.take(fields, *given)
+    if column.bins:
+        return Generalise(bins=_edges(column.bins, "bins", where))
+    if column.date:
+        if column.date not in UNITS:
+            raise _bad(f"{where}: unknown date unit", ", ".join(UNITS), ascii(column.date[:40]))
+        return Generalise(date=column.date)
+    if column.categories is None:
+        return Generalise(prefix=column.prefix)
     values: dict[str, str] = {}
-    for each in table.names():
-        category = table.text(each, allow_empty=True)
-        if values.setdefault(settings.form(each), category) != category:
-            raise _bad(f"{where}: two spellings of a value have different categories", "one category", ascii(each[:40]))
+    for value in column.categories.names():
+        category = column.categories.text(value, allow_empty=True)
+        if values.setdefault(settings.form(value), category) != category:
+            raise _bad(
+                f"{where}: two spellings of a value have different categories", "one category", ascii(value[:40])
+            )
     if not 1 <= len(values) <= 65536:
         raise _bad(f"{where}: bad categories", "1…65536 of them", len(values))
-    return Generalise(categories=values, other=fields.text("other", allow_empty=True) if "other" in fields else None)
+    return Generalise(categories=values, other=_ColumnTable.take(fields, "other").other)
 
 
 def _mask(fields: Fields, name: str) -> Mask:
-    first = fields.integer("keep_first", 0, 1024) if "keep_first" in fields else 0
-    last = fields.integer("keep_last", 0, 1024) if "keep_last" in fields else 0
-    character = fields.text("character") if "character" in fields else "*"
-    if len(character) != 1 or not character.isprintable():
-        raise _bad(f"columns.{name[:40]!a}: bad character", "one printable character", ascii(character[:8]))
-    return Mask(first, last, character)
+    column = _ColumnTable.take(fields, "keep_first", "keep_last", "character")
+    if len(column.character) != 1 or not column.character.isprintable():
+        raise _bad(f"columns.{name[:40]!a}: bad character", "one printable character", ascii(column.character[:8]))
+    return Mask(column.keep_first, column.keep_last, column.character)
 
 
 def _number(value: object, where: str, most: float = 1e300) -> Decimal:
@@ -342,60 +435,65 @@ def _number(value: object, where: str, most: float = 1e300) -> Decimal:
     return number
 
 
-def _edges(fields: Fields, name: str, where: str) -> tuple[float, ...]:
-    values = tuple(float(_number(each, f"{where}: {name}")) for each in fields.list(name, max_items=4096, min_items=1))
+def _edges(listed: Sequence[object], name: str, where: str) -> tuple[float, ...]:
+    values = tuple(float(_number(edge, f"{where}: {name}")) for edge in listed)
     if any(b <= a for a, b in pairwise(values)):
         raise _bad(f"{where}: {name} are out of order", "ascending edges, without duplicates")
     return values
 
 
 def _projection(fields: Fields) -> Projection:
-    name = fields.text("name", max_length=64)
-    check(re.compile(r"[A-Za-z][A-Za-z0-9_]{0,63}", re.ASCII), name, "projection name")
-    columns = fields.texts("columns", max_items=MAX_COLUMNS, min_items=1, max_length=128)
-    dimensions = fields.integer("dimensions", 1, 512)
-    missing = float(_number(fields.raw("missing"), f"project {name}: missing")) if "missing" in fields else None
+    projection = read_table(Projection, fields)
+    for column in projection.columns:
+        _check_name(column)
+    if projection.missing is None:
+        return projection
+    return replace(projection, missing=float(_number(projection.missing, f"project {projection.name}: missing")))
+
+
+def _read_aggregate(fields: Fields) -> _AggregateTable:
+    values = take_required(_AggregateTable, fields)
+    what = values["what"]
+    if what not in AGGREGATES:
+        raise _bad(f"aggregate {values['name']!a}: unknown 'what'", ", ".join(AGGREGATES), ascii(what))
+    needed: list[str] = [*_NEEDED_BY_AGGREGATES[what]]
+    if "group_by" in fields:
+        needed += ["group_by", "groups"]
+    optional = [key for key, condition in (("step", "bounds"), ("missing", "column")) if condition in needed]
+    values |= take_required(_AggregateTable, fields, needed) | take_given(_AggregateTable, fields, only=optional)
     fields.done()
-    return Projection(name, tuple(_check_name(each) for each in columns), dimensions, missing)
+    return _AggregateTable(**values)
 
 
 def _aggregate(fields: Fields, settings: InputSettings) -> Aggregate:
-    name = fields.text("name", max_length=64)
-    where = f"aggregate {name!a}"
-    what = fields.text("what", max_length=32)
-    if what not in AGGREGATES:
-        raise _bad(f"{where}: unknown 'what'", ", ".join(AGGREGATES), ascii(what))
-    epsilon = _epsilon(fields.raw("epsilon"), f"{where}: epsilon")
-    column = "" if what == "count" else _check_name(fields.text("column", max_length=128))
-    group_by, groups = "", tuple[str, ...]()
-    if "group_by" in fields:
-        group_by = _check_name(fields.text("group_by", max_length=128))
-        groups = tuple(map(settings.form, fields.texts("groups", max_items=4096, min_items=1)))
-        if len(set(groups)) != len(groups):
-            raise _bad(f"{where}: duplicate group", "different groups")
-    bounds, step, edges = None, Decimal(1), tuple[float, ...]()
-    if what in ("sum", "mean"):
-        pair = fields.list("bounds", max_items=2, min_items=2)
+    given = _read_aggregate(fields)
+    where = f"aggregate {given.name!a}"
+    epsilon = _epsilon(given.epsilon, f"{where}: epsilon")
+    groups = tuple(map(settings.form, given.groups))
+    if len(set(groups)) != len(groups):
+        raise _bad(f"{where}: duplicate group", "different groups")
+    bounds, edges = None, tuple[float, ...]()
+    step = _number(given.step, f"{where}: step")
+    if pair := given.bounds:
         bounds = _number(pair[0], f"{where}: bounds", 1e15), _number(pair[1], f"{where}: bounds", 1e15)
         if bounds[0] >= bounds[1]:
             raise _bad(f"{where}: bounds are out of order", "lower < upper", f"{bounds[0]}, {bounds[1]}")
-        if "step" in fields:
-            step = _number(fields.raw("step"), f"{where}: step")
         if step <= 0 or any(each % step for each in bounds) or max(map(abs, bounds)) / step > _LARGEST >> 22:
             raise _bad(f"{where}: bad step", "a positive number, not too small, that divides both bounds", step)
-    if what == "histogram":
-        edges = _edges(fields, "edges", where)
+    if given.edges:
+        edges = _edges(given.edges, "edges", where)
         if len(edges) < 2:
             raise _bad(f"{where}: too few edges", "2 or more", len(edges))
     missing = None
-    if what != "count" and "missing" in fields:
-        missing = _number(fields.raw("missing"), f"{where}: missing")
+    if given.missing is not None:
+        missing = _number(given.missing, f"{where}: missing")
         if bounds is not None and (not bounds[0] <= missing <= bounds[1] or missing % step):
             raise _bad(
                 f"{where}: missing must be a multiple of step within bounds", f"{bounds[0]}…{bounds[1]}", missing
             )
-    fields.done()
-    return Aggregate(name, what, column, epsilon, bounds, step, edges, group_by, groups, missing)
+    return Aggregate(
+        given.name, given.what, given.column, epsilon, bounds, step, edges, given.group_by, groups, missing
+    )
 
 
 def epsilon_micro(text: str) -> int:
@@ -411,17 +509,3 @@ def _epsilon(value: object, where: str) -> int:
     if micro != micro.to_integral_value() or not 1 <= micro <= 1000 * MICRO:
         raise _bad(f"{where}: not a valid budget", "0.000001…1000 in steps of 0.000001", str(value)[:40])
     return int(micro)
-
-
-def _keys(fields: Fields) -> PipelineKeySettings:
-    key = fields.text("key", max_length=64)
-    check(KEY_ID, key, "key id")
-    settings = PipelineKeySettings(
-        key=key,
-        classification=fields.text("classification", max_length=32),
-        export_control=fields.text("export_control", allow_empty=True) if "export_control" in fields else "",
-        epoch=fields.integer("epoch") if "epoch" in fields else None,
-        key_check=fields.hex("key_check", 16).hex() if "key_check" in fields else "",
-    )
-    fields.done()
-    return settings
