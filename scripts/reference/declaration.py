@@ -104,6 +104,15 @@ def with_sections(file: File, table: str, sections: Mapping[str, type]) -> File:
     return replace(file, tables={**file.tables, table: rows})
 
 
+def with_unset_as(file: File, words: str) -> File:
+    """Describes the default of each setting that has none with these words."""
+    tables = {
+        name: [replace(row, default=words) if row.default == "none" else row for row in rows]
+        for name, rows in file.tables.items()
+    }
+    return replace(file, tables=tables)
+
+
 def _add_row(rows: list[Members], new: Members) -> None:
     """Settings that differ only in their names share a row."""
     for index, row in enumerate(rows):

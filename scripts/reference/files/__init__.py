@@ -9,20 +9,18 @@ from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.services.folder import ServiceFile
 from keyquorum_admission.config import AdmissionSettings, ListenAddress, ListenConfig
 from keyquorum_coordinator.config import CoordinatorConfig
+from keyquorum_core.offline.policy.controls import ControlsFile
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_gpu_worker.config import SECTIONS, WorkerConfig, source_class
 from keyquorum_gpu_worker.services.settings import AgentSettings
-from scripts.reference.declaration import declared_file, with_sections
-from scripts.reference.files import (
-    controls,
-)
+from scripts.reference.declaration import declared_file, with_sections, with_unset_as
 
 FILES = (
     declared_file("admission.toml", "configuration.md", ListenAddress, ListenConfig, AdmissionSettings),
     declared_file("agent.toml", "configuration.md", AgentSettings),
     declared_file("cluster.yaml", "cluster-yaml.md", ClusterFile),
     declared_file("collateral.toml", "configuration.md", CollateralFile),
-    controls.FILE,
+    with_unset_as(declared_file("controls.yaml", "controls.md", ControlsFile), "not checked"),
     declared_file("coordinator.toml", "configuration.md", CoordinatorConfig),
     declared_file("custodian.toml", "configuration.md", CustodianConfig),
     declared_file("gateway.toml", "configuration.md", GatewayConfig),

@@ -9,12 +9,30 @@ says ``any``. :mod:`~keyquorum_core.offline.policy.controls_cedar` compiles the 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
-from typing import Final
+from typing import Annotated, Any, Final
 
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, is_printable, normalise_name
+from keyquorum_core.encoding.setting_fields import (
+    BOOLEAN,
+    INTEGER,
+    TABLE,
+    TEXT,
+    TEXTS,
+    Setting,
+    SettingsTable,
+    Topic,
+    choice,
+    inline,
+    integer,
+    read_table,
+    section,
+    table,
+    take_values,
+    text,
+)
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
@@ -27,42 +45,163 @@ _TCB: Final = re.compile(r"[a-z0-9-]{1,32}\.[a-z0-9_]{1,32}", re.ASCII)
 _SPAN: Final = re.compile(r"([0-9]{1,6})([smhd])", re.ASCII)
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 CEREMONIES: Final = ("enrol", "rotate", "destroy")
-_SCHEDULED: Final = ("rotate", "destroy")
 AMD: Final = ("Genoa", "Milan", "Turin")
 GENERATIONS: Final = (*AMD, "EmeraldRapids", "GraniteRapids", "SapphireRapids", "SierraForest")
 """The processor generations that appraisals report. A test compares them with those of the package ``attestation``."""
 MAX_CLASSIFICATIONS: Final = 256
 
 
+def _bad(message: str, expected: str, actual: object) -> MalformedError:
+    return MalformedError(Reason.MALFORMED, message, expected=expected, actual=actual)
+
+
+def _matching(value: str, pattern: re.Pattern[str], what: str) -> str:
+    if not pattern.fullmatch(value):
+        raise _bad(what, pattern.pattern, ascii(value[:60]))
+    return value
+
+
+def _set(
+    most: int, check: Callable[[tuple[str, ...], str], tuple[str, ...]] | None = None, *, blank: bool = False
+) -> Setting:
+    """1 … ``most`` different strings, which are sorted. ``check`` gets them and the setting's name for its errors."""
+
+    def read(fields: Fields, name: str) -> tuple[str, ...]:
+        what = f"{fields.what}.{name}"
+        values = []
+        for value in fields.list(name, max_items=most, min_items=1):
+            if not isinstance(value, str) or len(value) > 256 or not is_printable(value) or (not value and not blank):
+                hint = "strings (in YAML write 'NO' in quotes)" if isinstance(value, bool) else "printable strings"
+                raise _bad(what, hint, ascii(value)[:60])
+            values.append(value)
+        if len(set(values)) != len(values):
+            raise _bad(what, "each value once", "a repeated value")
+        return tuple(sorted(values)) if check is None else check(tuple(sorted(values)), what)
+
+    return TEXTS.read_by(read)
+
+
+def _set_matching(most: int, pattern: re.Pattern[str]) -> Setting:
+    return _set(most, lambda values, what: tuple(_matching(value, pattern, what) for value in values))
+
+
+def _destinations(destinations: tuple[str, ...], what: str) -> tuple[str, ...]:
+    if wrong := [destination for destination in destinations if not DESTINATION.fits(destination)]:
+        raise _bad(what, DESTINATION.words, ascii(wrong[0]))
+    return destinations
+
+
+def _evidence_types(types: tuple[str, ...], what: str) -> tuple[str, ...]:
+    if unknown := set(types) - EVIDENCE_TYPES.keys():
+        raise _bad(f"{what}: unknown type", ", ".join(sorted(EVIDENCE_TYPES)), ", ".join(sorted(unknown)))
+    return types
+
+
+def _generation(typed: str) -> str:
+    """The generation that is meant by a text such as ``sapphire rapids``, or else that text."""
+    meant = normalise_name(typed).replace(" ", "")
+    return next((generation for generation in GENERATIONS if generation.lower() == meant), typed)
+
+
+def _generations(typed: tuple[str, ...], what: str) -> tuple[str, ...]:
+    generations = set(map(_generation, typed))
+    # A misspelt name would exclude nothing.
+    if unknown := generations - set(GENERATIONS):
+        raise _bad(what, ", ".join(GENERATIONS), ", ".join(sorted(unknown)))
+    return tuple(sorted(generations))
+
+
+def _list_kinds(kinds: tuple[str, ...], what: str) -> tuple[str, ...]:
+    if not set(kinds) <= set(LIST_KINDS):
+        raise _bad(what, " or ".join(LIST_KINDS), kinds)
+    return kinds
+
+
+def _tcb_levels(fields: Fields, name: str) -> dict[str, int]:
+    levels = fields.object(name)
+    return {_matching(component, _TCB, levels.what): levels.integer(component) for component in levels.names()}
+
+
+def _is_logged(fields: Fields, name: str) -> bool:
+    logging = fields.text(name, max_length=16)
+    if logging not in ("ledger", "none"):
+        raise _bad(f"{fields.what}.{name}", "ledger or none", ascii(logging))
+    return logging == "ledger"
+
+
+def _seconds(fields: Fields, name: str) -> int:
+    value = fields.raw(name)
+    span = _SPAN.fullmatch(value) if isinstance(value, str) else None
+    if span is None or not int(span[1]):
+        raise _bad(f"{fields.what}.{name}", "a duration such as 90m, 12h or 7d", ascii(value)[:40])
+    return int(span[1]) * _UNITS[span[2]]
+
+
+def _days(fields: Fields, name: str) -> int:
+    days, rest = divmod(_seconds(fields, name), _UNITS["d"])
+    if rest:
+        raise _bad(f"{fields.what}.{name}", "whole days, such as 180d", "a part of a day")
+    return days
+
+
+def _millionths(fields: Fields, name: str) -> int:
+    number, what = fields.text(name, max_length=20), f"{fields.what}.{name}"
+    try:
+        micro = Decimal(number) * 1_000_000
+    except InvalidOperation:
+        raise _bad(what, 'a decimal number in quotes, such as "1.5"', ascii(number)) from None
+    if not micro.is_finite() or micro < 0 or micro != micro.to_integral_value() or micro > 2**53 - 1:
+        raise _bad(what, "at most six decimals, not below 0", ascii(number))
+    return int(micro)
+
+
+def _approving(fields: Fields, name: str) -> Approving:
+    given = fields.object(name)
+    approving = read_table(Approving, given)
+    Fields({"count": approving.count}, given.what).integer("count", 1, len(approving.of))
+    if not is_printable(approving.reason):
+        raise _bad(f"{given.what}.reason", "a printable pattern", ascii(approving.reason[:60]))
+    return approving
+
+
 @dataclass(frozen=True, slots=True)
 class Preparation:
     """How the owner must have prepared the data. Empty tuples and None require nothing."""
 
-    required: bool = False
-    pipelines: tuple[str, ...] = ()
-    columns: tuple[str, ...] = ()
-    unprepared: tuple[str, ...] = ()
-    maximum_epsilon_micro: int | None = None
+    required: Annotated[bool, BOOLEAN] = False
+    """``true``: a job with files has [prepared](../guides/owner/prepare.md) data. Policy id: ``NAME.prepared``."""
+    pipelines: Annotated[tuple[str, ...], _set(64)] = ()
+    """Only pipelines with these SHA-256 digests were used. Policy id: ``NAME.pipelines``."""
+    columns: Annotated[tuple[str, ...], _set(1024)] = ()
+    """The prepared data has only these columns. Policy id: ``NAME.columns``."""
+    unprepared: Annotated[tuple[str, ...], _set(1024)] = ()
+    """The job has only these other files. Policy id: ``NAME.unprepared``."""
+    maximum_epsilon_micro: Annotated[int | None, TEXT.read_by(_millionths).named("maximum_epsilon")] = None
+    """Its epsilon is at most this text, such as ``"1.0"``. Policy id: ``NAME.epsilon``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Inspected:
     """The inspection that a machine must have in the inventory. An empty tuple and None accept any."""
 
-    by: tuple[str, ...] = ()
-    maximum_age_days: int | None = None
+    by: Annotated[tuple[str, ...], _set(64)] = ()
+    """One of these has inspected it."""
+    maximum_age_days: Annotated[int | None, TEXT.read_by(_days).named("maximum_age")] = None
+    """Its greatest age in whole days, such as ``180d``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Approving:
-    """``count`` of the people in ``of`` must approve each release, also of other classifications under ``keys``.
+    """``count`` of the people in ``of`` must approve each release, also of other classifications under ``keys``."""
 
-    ``reason`` is a pattern for their reason, in which ``*`` stands for any text."""
-
-    of: tuple[str, ...]
-    count: int
-    keys: tuple[str, ...] = ()
-    reason: str = ""
+    of: Annotated[tuple[str, ...], _set_matching(16, PRINCIPAL)]
+    """Up to 16 people."""
+    count: Annotated[int, INTEGER.read_by(Fields.raw)]
+    """So many of them."""
+    keys: Annotated[tuple[str, ...], _set_matching(64, KEY_ID)] = ()
+    """Every release of these keys needs the approvals too. Policy id: ``NAME.approvals.keys``."""
+    reason: Annotated[str, text(200)] = ""
+    """A pattern for their reason, in which ``*`` stands for any text."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,30 +209,57 @@ class ClassificationControls:
     """The controls of one classification. Empty sets, 0 and None mean that the control is not checked."""
 
     classification: str
-    description: str
-    owners: tuple[str, ...] = ()
-    purposes: tuple[str, ...] = ()
-    export_classes: tuple[str, ...] | None = None
-    regions: tuple[str, ...] = ()
-    providers: tuple[str, ...] = ()
-    evidence: tuple[str, ...] = ()
-    minimum_tcb: Mapping[str, int] = field(default_factory=dict)
-    gpu_models: tuple[str, ...] = ()
-    development_hardware: bool = False
-    data_sets: bool = False
+    description: Annotated[str, text(500)]
+    """This kind of data, for people."""
+    owners: Annotated[tuple[str, ...], _set(256)] = ()
+    """The job's owner is one of these. Policy id: ``NAME.owner``."""
+    purposes: Annotated[tuple[str, ...], _set(16)] = ()
+    """The job names a purpose, and only these. ``tokenize`` and ``data`` are those of [key
+    requests](../spec/key-request.md), which need no evidence and no preparation. Policy id: ``NAME.purpose``."""
+    export_classes: Annotated[tuple[str, ...] | None, _set(256, blank=True)] = None
+    """Its export control class is one of these; ``""`` means no class. Policy id: ``NAME.export-class``."""
+    regions: Annotated[tuple[str, ...], _set(256)] = ()
+    """The manifest allows only these (``NAME.regions``), and the worker is in one. Policy id: ``NAME.region``."""
+    providers: Annotated[tuple[str, ...], _set(256)] = ()
+    """One of these runs the worker. Policy id: ``NAME.provider``."""
+    evidence: Annotated[tuple[str, ...], _set(16, _evidence_types)] = ()
+    """The manifest asks for all of it (``NAME.evidence-asked``), and the worker gave all of it. Policy id:
+    ``NAME.evidence``."""
+    minimum_tcb: Annotated[Mapping[str, int], TABLE.read_by(_tcb_levels)] = field(default_factory=dict)
+    """Each ``TYPE.COMPONENT`` is reported, and at least this new. Policy id: ``NAME.tcb.TYPE.COMPONENT``."""
+    gpu_models: Annotated[tuple[str, ...], _set(64)] = ()
+    """The worker has GPUs, only with these chips, [named as in their certificates](../spec/evidence-nvidia.md#gpus),
+    such as ``GH100`` (H100, H200). Policy id: ``NAME.gpu``."""
+    development_hardware: Annotated[bool, BOOLEAN] = False
+    """``true`` permits simulated chips. Policy id: ``NAME.development``."""
+    data_sets: Annotated[bool, BOOLEAN] = False
+    """``true`` lets jobs read [data sets](../guides/owner/data.md#data-sets) of this classification. Policy id:
+    ``NAME.data-sets``."""
     quorum_custodians: int = 0
     quorum_jurisdictions: int = 0
-    ledger: bool = False
-    maximum_lifetime: int | None = None
-    preparation: Preparation = Preparation()
-    lists: tuple[str, ...] = ()
-    egress: tuple[str, ...] = ()
-    """The only destinations that jobs may ask for. ``*`` means :attr:`services`."""
-    services: bool = False
-    images: tuple[str, ...] = ()
-    excluded_processors: tuple[str, ...] = ()
-    inspection: Inspected | None = None
-    approvals: Approving | None = None
+    ledger: Annotated[bool, choice("ledger", "none").read_by(_is_logged).named("logging")] = False
+    """``ledger``: the ledger shows the release. Policy id: ``NAME.logging``. Default: not checked."""
+    maximum_lifetime: Annotated[int | None, TEXT.read_by(_seconds)] = None
+    """The manifest is valid for at most this time: ``90m``, ``12h``, ``7d``. Policy id: ``NAME.lifetime``."""
+    preparation: Annotated[Preparation, table(Preparation)] = Preparation()
+    lists: Annotated[tuple[str, ...], _set(2, _list_kinds)] = ()
+    """No entry of these [lists](#lists) applies: ``export``, ``sanctions``. An entry about the worker denies as
+    ``NAME.LIST-list-worker``. Policy id: ``NAME.LIST-list``."""
+    egress: Annotated[tuple[str, ...], _set(256, _destinations)] = ()
+    """The job's ``[egress]`` names only these, such as ``qpu.example.com:443``. Policy id: ``NAME.egress``. Default: no
+    destination."""
+    services: Annotated[bool, BOOLEAN] = False
+    """``true`` permits [services](../guides/owner/services.md). So does ``"*"`` in ``egress``, which permits no
+    destination. Policy id: ``NAME.services``."""
+    images: Annotated[tuple[str, ...], _set(256)] = ()
+    """The evidence measures a named image, and only [these](../spec/evidence.md#roles). Policy id: ``NAME.image``."""
+    excluded_processors: Annotated[tuple[str, ...], _set(len(GENERATIONS), _generations)] = ()
+    """The evidence proves a [generation](#processors), and none of these. Policy id: ``NAME.processor``."""
+    inspection: Annotated[Inspected | None, table(Inspected)] = None
+    """The inventory has an inspection of the machine. ``{}`` accepts any. Policy id: ``NAME.inspection``."""
+    approvals: Annotated[Approving | None, table(Approving).read_by(_approving)] = None
+    """Named people have [approved](../spec/approval.md) the release, also one to the owner. Policy id:
+    ``NAME.approvals``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,170 +275,78 @@ class Controls:
     """The ceremonies that a key's own certified policy can schedule, without signatures of operators."""
 
 
+class _QuorumTable(SettingsTable):
+    custodians: Annotated[int, integer(1, 64)] = 0
+    """So many custodians would have to collude."""
+    jurisdictions: Annotated[int, integer(1, 64)] = 0
+    """They would come from so many jurisdictions."""
+
+
+def _take_controls(fields: Fields, _: str) -> dict[str, Any]:
+    return take_values(ClassificationControls, fields)
+
+
+class _ClassificationTable(SettingsTable):
+    controls: Annotated[dict[str, Any], inline(ClassificationControls).read_by(_take_controls)]
+    quorum: Annotated[_QuorumTable, table(_QuorumTable)] = _QuorumTable()
+    """The key's rule is at least this strong. Policy id: ``NAME.quorum``."""
+
+
+class _Classifications(SettingsTable):
+    NAME: Annotated[Fields, section(_ClassificationTable), Topic("controls")]
+
+
+class _Order(SettingsTable):
+    operators: Annotated[int, integer(1, 64)]
+    """So many operators must sign the order."""
+
+
+class _SchedulableOrder(_Order):
+    scheduled: Annotated[bool, BOOLEAN] = False
+    """``true`` also permits what the key's own policy orders without a signature."""
+
+
+class _Ceremonies(SettingsTable):
+    enrol: Annotated[_Order | None, table(_Order)] = None
+    rotate: Annotated[_SchedulableOrder | None, table(_SchedulableOrder)] = None
+    destroy: Annotated[_SchedulableOrder | None, table(_SchedulableOrder)] = None
+
+
+class ControlsFile(SettingsTable):
+    """The top level of controls.yaml."""
+
+    name: Annotated[str, text(48).then(lambda name: _matching(name, _NAME, "controls: name"))]
+    """A short name."""
+    title: Annotated[str, text(200)]
+    """A title for people."""
+    classifications: Annotated[Fields, section(_Classifications)]
+    """1 to 256 kinds of data, each with its controls."""
+    ceremonies: Annotated[_Ceremonies, table(_Ceremonies)] = _Ceremonies()
+
+
 def read_controls(document: object) -> Controls:
     """Read a parsed ``controls.yaml``. Raises :class:`MalformedError`, which names the wrong member."""
-    top = Fields(document, "controls")
-    name = _matching(top.text("name", max_length=48), _NAME, "controls: name")
-    title = top.text("title", max_length=200)
-    given = top.object("classifications")
-    names = given.names()
+    file = read_table(ControlsFile, Fields(document, "controls"))
+    names = file.classifications.names()
     if not 1 <= len(names) <= MAX_CLASSIFICATIONS:
         raise _bad("controls: bad number of classifications", f"1…{MAX_CLASSIFICATIONS}", len(names))
-    rows = tuple(_row(each, given.object(each)) for each in names)
-    ceremonies: dict[str, int] = {}
-    scheduled: set[str] = set()
-    if "ceremonies" in top:
-        orders = top.object("ceremonies")
-        for each in CEREMONIES:
-            if each in orders:
-                order = orders.object(each)
-                ceremonies[each] = order.integer("operators", 1, 64)
-                if each in _SCHEDULED and "scheduled" in order and order.boolean("scheduled"):
-                    scheduled.add(each)
-                order.done()
-        orders.done()
-    top.done()
-    return Controls(
-        name, title, tuple(sorted(rows, key=lambda row: row.classification)), ceremonies, frozenset(scheduled)
-    )
+    rows = tuple(_row(name, file.classifications.object(name)) for name in sorted(names, key=str))
+    orders = {ceremony: order for ceremony, order in vars(file.ceremonies).items() if order is not None}
+    operators = {ceremony: order.operators for ceremony, order in orders.items()}
+    scheduled = frozenset(ceremony for ceremony, order in orders.items() if getattr(order, "scheduled", False))
+    return Controls(file.name, file.title, rows, operators, scheduled)
 
 
 def _row(name: str, given: Fields) -> ClassificationControls:
-    what = f"controls.classifications.{name[:40]}"
-    _matching(name, _CLASSIFICATION, f"{what}: classification")
-    out: dict[str, object] = {"description": given.text("description", max_length=500)}
-    for each, most in (("owners", 256), ("purposes", 16), ("regions", 256), ("providers", 256), ("gpu_models", 64)):
-        if each in given:
-            out[each] = _set(given, each, most, what)
-    if "egress" in given:
-        out["egress"] = _set(given, "egress", 256, what)
-        if wrong := [each for each in _texts(out["egress"]) if not DESTINATION.fits(each)]:
-            raise _bad(f"{what}.egress", DESTINATION.words, ascii(wrong[0]))
-    if "export_classes" in given:
-        out["export_classes"] = _set(given, "export_classes", 256, what, blank=True)
-    if "evidence" in given:
-        out["evidence"] = _set(given, "evidence", 16, what)
-        unknown = set(_texts(out["evidence"])) - EVIDENCE_TYPES.keys()
-        if unknown:
-            raise _bad(f"{what}.evidence: unknown type", ", ".join(sorted(EVIDENCE_TYPES)), ", ".join(sorted(unknown)))
-    if "minimum_tcb" in given:
-        levels = given.object("minimum_tcb")
-        out["minimum_tcb"] = {_matching(n, _TCB, f"{what}.minimum_tcb"): levels.integer(n) for n in levels.names()}
-    out |= {each: given.boolean(each) for each in ("development_hardware", "data_sets", "services") if each in given}
-    if out.get("services") is False and ANYWHERE in _texts(out.get("egress")):
-        raise _bad(f"{what}.services", f'true, because "{ANYWHERE}" in egress permits services', "false")
-    if "images" in given:
-        out["images"] = _set(given, "images", 256, what)
-    if "excluded_processors" in given:
-        typed = _set(given, "excluded_processors", len(GENERATIONS), what)
-        out["excluded_processors"] = tuple(sorted(set(map(_generation, typed))))
-        # A misspelt name would exclude nothing.
-        if unknown := set(_texts(out["excluded_processors"])) - set(GENERATIONS):
-            raise _bad(f"{what}.excluded_processors", ", ".join(GENERATIONS), ", ".join(sorted(unknown)))
-    if "inspection" in given:
-        out["inspection"] = _inspection(given.object("inspection"), f"{what}.inspection")
-    if "approvals" in given:
-        out["approvals"] = _approving(given.object("approvals"), f"{what}.approvals")
-    if "quorum" in given:
-        quorum = given.object("quorum")
-        for each in ("custodians", "jurisdictions"):
-            if each in quorum:
-                out[f"quorum_{each}"] = quorum.integer(each, 1, 64)
-        quorum.done()
-    if "logging" in given:
-        logging = given.text("logging", max_length=16)
-        if logging not in ("ledger", "none"):
-            raise _bad(f"{what}.logging", "ledger or none", ascii(logging))
-        out["ledger"] = logging == "ledger"
-    if "maximum_lifetime" in given:
-        out["maximum_lifetime"] = _seconds(given.raw("maximum_lifetime"), f"{what}.maximum_lifetime")
-    if "preparation" in given:
-        out["preparation"] = _preparation(given.object("preparation"), f"{what}.preparation")
-    if "lists" in given:
-        out["lists"] = _set(given, "lists", 2, what)
-        if not set(_texts(out["lists"])) <= set(LIST_KINDS):
-            raise _bad(f"{what}.lists", " or ".join(LIST_KINDS), out["lists"])
-    given.done()
-    return ClassificationControls(name, **out)  # type: ignore[arg-type]
-
-
-def _generation(typed: str) -> str:
-    """The generation that is meant by a text such as ``sapphire rapids``, or else that text."""
-    meant = normalise_name(typed).replace(" ", "")
-    return next((generation for generation in GENERATIONS if generation.lower() == meant), typed)
-
-
-def _approving(given: Fields, what: str) -> Approving:
-    people = tuple(_matching(each, PRINCIPAL, f"{what}.of") for each in _set(given, "of", 16, what))
-    count = given.integer("count", 1, len(people))
-    keys = _set(given, "keys", 64, what) if "keys" in given else ()
-    reason = given.text("reason", max_length=200) if "reason" in given else ""
-    if not is_printable(reason):
-        raise _bad(f"{what}.reason", "a printable pattern", ascii(reason[:60]))
-    given.done()
-    return Approving(people, count, tuple(_matching(each, KEY_ID, f"{what}.keys") for each in keys), reason)
-
-
-def _inspection(given: Fields, what: str) -> Inspected:
-    by = _set(given, "by", 64, what) if "by" in given else ()
-    days = None
-    if "maximum_age" in given:
-        days, rest = divmod(_seconds(given.raw("maximum_age"), f"{what}.maximum_age"), _UNITS["d"])
-        if rest:
-            raise _bad(f"{what}.maximum_age", "whole days, such as 180d", "a part of a day")
-    given.done()
-    return Inspected(by, days)
-
-
-def _preparation(given: Fields, what: str) -> Preparation:
-    out: dict[str, object] = {}
-    if "required" in given:
-        out["required"] = given.boolean("required")
-    for each, most in (("pipelines", 64), ("columns", 1024), ("unprepared", 1024)):
-        if each in given:
-            out[each] = _set(given, each, most, what)
-    if "maximum_epsilon" in given:
-        text = given.text("maximum_epsilon", max_length=20)
-        try:
-            micro = Decimal(text) * 1_000_000
-        except InvalidOperation:
-            raise _bad(f"{what}.maximum_epsilon", 'a decimal number in quotes, such as "1.5"', ascii(text)) from None
-        if not micro.is_finite() or micro < 0 or micro != micro.to_integral_value() or micro > 2**53 - 1:
-            raise _bad(f"{what}.maximum_epsilon", "at most six decimals, not below 0", ascii(text))
-        out["maximum_epsilon_micro"] = int(micro)
-    given.done()
-    return Preparation(**out)  # type: ignore[arg-type]
-
-
-def _set(given: Fields, name: str, most: int, what: str, *, blank: bool = False) -> tuple[str, ...]:
-    raw = given.list(name, max_items=most, min_items=1)
-    out = []
-    for each in raw:
-        if not isinstance(each, str) or len(each) > 256 or not is_printable(each) or (not each and not blank):
-            hint = "strings (in YAML write 'NO' in quotes)" if isinstance(each, bool) else "printable strings"
-            raise _bad(f"{what}.{name}", hint, ascii(each)[:60])
-        out.append(each)
-    if len(set(out)) != len(out):
-        raise _bad(f"{what}.{name}", "each value once", "a repeated value")
-    return tuple(sorted(out))
-
-
-def _texts(value: object) -> tuple[str, ...]:
-    return value if isinstance(value, tuple) else ()
-
-
-def _seconds(value: object, what: str) -> int:
-    found = _SPAN.fullmatch(value) if isinstance(value, str) else None
-    if found is None or not int(found[1]):
-        raise _bad(what, "a duration such as 90m, 12h or 7d", ascii(value)[:40])
-    return int(found[1]) * _UNITS[found[2]]
-
-
-def _matching(text: str, pattern: re.Pattern[str], what: str) -> str:
-    if not pattern.fullmatch(text):
-        raise _bad(what, pattern.pattern, ascii(text[:60]))
-    return text
-
-
-def _bad(message: str, expected: str, actual: object) -> MalformedError:
-    return MalformedError(Reason.MALFORMED, message, expected=expected, actual=actual)
+    _matching(name, _CLASSIFICATION, f"controls.classifications.{name[:40]}: classification")
+    names_services = "services" in given
+    written = read_table(_ClassificationTable, given)
+    row = ClassificationControls(
+        name,
+        **written.controls,
+        quorum_custodians=written.quorum.custodians,
+        quorum_jurisdictions=written.quorum.jurisdictions,
+    )
+    if names_services and not row.services and ANYWHERE in row.egress:
+        raise _bad(f"{given.what}.services", f'true, because "{ANYWHERE}" in egress permits services', "false")
+    return row
