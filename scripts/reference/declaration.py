@@ -1,4 +1,4 @@
-"""The types that declare a configuration file. One declaration gives the file's JSON Schema and its tables."""
+"""Turns the settings that a class declares into rows, from which the JSON Schema and the manual's tables are made."""
 
 from __future__ import annotations
 
@@ -19,49 +19,15 @@ from scripts.reference.markdown import ROOT
 
 
 @dataclass(frozen=True)
-class Value:
-    """What a member can be: in words for the table, and as keywords of JSON Schema."""
-
-    words: str
-    keywords: Mapping[str, Any]
-
-
-TEXT = Value("string", {"type": "string"})
-PATH = Value("path", {"type": "string"})
-INTEGER = Value("integer", {"type": "integer"})
-NUMBER = Value("number", {"type": "number"})
-BOOLEAN = Value("true or false", {"type": "boolean"})
-NOTHING = Value("nothing", {"type": "null"})
-TABLE = Value("table", {"type": "object"})
-LIST = Value("list", {"type": "array"})
-TEXTS = Value("list of strings", {"type": "array", "items": {"type": "string"}})
-NUMBERS = Value("list of numbers", {"type": "array", "items": {"type": "number"}})
-TABLES = Value("list of tables", {"type": "array", "items": {"type": "object"}})
-
-
-def between(lowest: int, highest: int) -> Value:
-    """An integer. Both bounds are allowed."""
-    return Value(f"{lowest} … {highest}", {"type": "integer", "minimum": lowest, "maximum": highest})
-
-
-def choice(*texts: str) -> Value:
-    return Value(" or ".join(f"`{text}`" for text in texts), {"type": "string", "enum": list(texts)})
-
-
-def either(*values: Value) -> Value:
-    """Any of several values, each of another JSON type."""
-    keywords = {name: setting for value in values for name, setting in value.keywords.items()}
-    keywords["type"] = [value.keywords["type"] for value in values]
-    return Value(" or ".join(value.words for value in values), keywords)
-
-
-@dataclass(frozen=True)
 class Members:
     """Members with the same value, meaning and default: one row of a table."""
 
     names: Sequence[str]
     """``a.b`` is the member ``b`` of the table ``a``, and ``a[].b`` that of each item. The user chooses a ``NAME``."""
-    value: Value
+    words: str
+    """The values that are allowed, for the table."""
+    keywords: Mapping[str, Any]
+    """The same as keywords of JSON Schema."""
     meaning: str
     """Markdown. Links are relative to docs/reference."""
     default: bool | int | str = "none"
@@ -82,7 +48,7 @@ class File:
     """The page in docs/reference that shows the tables."""
     tables: Mapping[str, Sequence[Members]]
     """The page places each table by its name."""
-    source: str = ""
+    source: str
     """The module that a contributor must change instead of the page."""
 
 
@@ -145,9 +111,9 @@ def _row(name: str, setting: Declared, docstring: str) -> Members:
     sentences = " ".join(docstring.split()).replace("``", "`").removesuffix(".")
     meaning, _, default = sentences.removesuffix(". Required").partition(". Default: ")
     # A cell begins in lower case, unless its first word is an abbreviation.
-    meaning = re.sub(r"^\[?[A-Z](?![A-Z0-9])", lambda first: first[0].lower(), meaning)
+    meaning = re.sub(r"^\[?[A-Z][a-z]*\b", lambda first: first[0].lower(), meaning)
     is_required = (setting.is_required and not name.endswith(".NAME")) or sentences.endswith(". Required")
-    return Members([name], Value(kind.words, kind.schema), meaning, default or _default(setting, kind), is_required)
+    return Members([name], kind.words, kind.schema, meaning, default or _default(setting, kind), is_required)
 
 
 def _with_bounds(setting: Declared) -> Setting:

@@ -1,4 +1,4 @@
-"""A declaration for each configuration file. tests/unit/project/test_schemas.py compares it with the parser."""
+"""The configuration files, each with its page and the classes that declare its settings."""
 
 from keyquorum.addons.collateral.folder import CollateralFile
 from keyquorum.addons.gateway.config import GatewayConfig

@@ -22,12 +22,11 @@ def pages() -> dict[str, str]:
 
 
 def with_tables(text: str, file: File) -> str:
-    source = file.source or f"scripts/reference/files/{file.name.partition('.')[0]}.py"
     for name, rows in file.tables.items():
-        text = with_table(text, name, source, table(_COLUMNS, map(_cells, rows)))
+        text = with_table(text, name, file.source, table(_COLUMNS, map(_cells, rows)))
     return text
 
 
 def _cells(members: Members) -> Sequence[str]:
     names = ", ".join(f"`{name}`" for name in members.names)
-    return names, members.value.words, members.meaning, members.default_words
+    return names, members.words, members.meaning, members.default_words

@@ -46,7 +46,7 @@ def _add(schema: dict[str, Any], name: str, members: Members) -> None:
             parent["additionalProperties"] = False
     schema["description"] = _description(members)
     # Files share their values, and a later member can add to this one's `items`.
-    schema |= copy.deepcopy(members.value.keywords)
+    schema |= copy.deepcopy(dict(members.keywords))
     if members.required:
         parent.setdefault("required", []).append(steps[-1])
     elif not isinstance(members.default, str):
