@@ -25,10 +25,10 @@ def schemas() -> dict[str, Any]:
 
 def _schema(file: File) -> dict[str, Any]:
     schema = {"$schema": "http://json-schema.org/draft-07/schema#", "title": f"keyquorum's {file.name}"}
-    for table in file.tables.values():
-        for members in table:
-            for name in members.names:
-                _add(schema, name, members)
+    named = [(name, members) for table in file.tables.values() for members in table for name in members.names]
+    # A table comes before its settings, because its keywords would replace theirs.
+    for name, members in sorted(named, key=lambda pair: pair[0].count(".")):
+        _add(schema, name, members)
     return schema
 
 
