@@ -13,6 +13,7 @@ import keyquorum
 from keyquorum.jobs.folders import settings as members
 from keyquorum.jobs.folders.attachments.packages import Target, wheels_for
 from keyquorum.jobs.folders.folder import read_folder
+from keyquorum_core.encoding.setting_fields import declared
 from keyquorum_core.errors import KeyquorumError
 from tests.support.software import digest, docker_archive, image_config, oci_layout, tar, wheel, write
 
@@ -41,7 +42,9 @@ def packages(folder):
 
 
 def test_submit_has_an_argument_for_each_member():
-    assert {*members._SETTINGS, *members._OPTIONS} <= set(inspect.signature(keyquorum.Client.submit).parameters)
+    settings = (*declared(members.JobSettings), *declared(members.JobOptions))
+    keys = {setting.key for setting in settings if not setting.kind.is_inline}
+    assert keys <= set(inspect.signature(keyquorum.Client.submit).parameters)
 
 
 def test_arguments_amend_the_file_and_their_paths_start_at_the_present_folder(folder, monkeypatch):

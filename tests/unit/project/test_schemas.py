@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-import inspect
 import json
 import re
 import tomllib
@@ -17,14 +16,13 @@ import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from keyquorum import AsyncClient
 from keyquorum.addons.collateral.folder import CollateralFolder
 from keyquorum.addons.gateway import config as gateway
 from keyquorum.addons.prepare.pipeline import load_pipeline
 from keyquorum.admin.proposals.declaration import read_declaration
 from keyquorum.cluster.files.documents import load_document
 from keyquorum.cluster.profile import load_profile
-from keyquorum.jobs.folders.settings import content_arguments, read_settings
+from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.services.folder import read_service
 from keyquorum_admission import config as admission
 from keyquorum_coordinator import config as coordinator
@@ -386,10 +384,6 @@ def test_a_setting_needs_a_docstring():
 
 class UndescribedToy(SettingsTable):
     port: Annotated[int, integer(1, 9)] = 7
-
-
-def test_submit_has_an_argument_for_each_setting_that_is_marked_as_one():
-    assert set(content_arguments()) <= inspect.signature(AsyncClient.submit).parameters.keys()
 
 
 def test_a_declared_table_replaces_only_the_table_after_its_comment():
