@@ -39,7 +39,6 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 CONFIG_NAME = "coordinator.toml"
 NEXT = "next"
 """A folder next to the TLS files, for the ones that a later roster will name."""
-_CLASSIFICATION = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
 _SPAN = re.compile(r"([1-9][0-9]{0,5})([mhd])", re.ASCII)
 _BLOCKS_URL = r"https?://[A-Za-z0-9.:\[\]-]+/?"
 _SHORTEST_SCHEDULE = 600
@@ -92,7 +91,7 @@ class DrillSettings:
 
     key: Annotated[str, matching(names.KEY_ID, "key id")] = ""
     """The canary key of scheduled [drills](../guides/operator/drills.md), and the default for others."""
-    classification: Annotated[str, matching(_CLASSIFICATION, "classification", 32)] = ""
+    classification: Annotated[str, text(32)] = ""
     """The classification of the drills' requests. Default: the first that the policies permit, beginning with
     ``public``."""
     schedule: Annotated[Mapping[str, int], by_name(TEXT, _schedule)] = field(default_factory=dict)

@@ -196,7 +196,7 @@ class Approving:
 
     of: Annotated[tuple[str, ...], _set_matching(16, PRINCIPAL)]
     """Up to 16 people."""
-    count: Annotated[int, INTEGER.read_by(Fields.raw)]
+    count: Annotated[int, INTEGER.read_by(lambda fields, name: fields.raw(name, "integer"))]
     """So many of them."""
     keys: Annotated[tuple[str, ...], _set_matching(64, KEY_ID)] = ()
     """Every release of these keys needs the approvals too. Policy id: ``NAME.approvals.keys``."""
