@@ -22,12 +22,19 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import MISSING
 from functools import cache
 from inspect import get_annotations
-from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from keyquorum_core.encoding.names import MAX_INTEGER, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
+
+if TYPE_CHECKING:
+
+    class Folder(Protocol):
+        """A ``pathlib.Path``. This package knows no files, so it does not import that module."""
+
+        def __truediv__(self, name: str, /) -> object: ...
+
 
 _Table = TypeVar("_Table")
 Reader: TypeAlias = Callable[[Fields, str], Any]
@@ -50,6 +57,8 @@ class Setting(NamedTuple):
     """``[]`` for a list of such tables, and ``.NAME`` for a table in which the user chooses the names."""
     is_inline: bool = False
     """Whether the settings of ``table`` are in the same table as this one."""
+    is_path: bool = False
+    """See :func:`path`."""
 
     def read_by(self, read: Reader) -> Setting:
         """The same values in the manual and the schema, with a reader of its own."""
@@ -138,8 +147,8 @@ def path_text(max_length: int = 4096, *, allow_empty: bool = False) -> Setting:
 
 
 def path(max_length: int = 4096) -> Setting:
-    """A :class:`Path`. It is relative to the ``base`` that :func:`read_table` gets."""
-    return path_text(max_length).then(Path)
+    """A path. :func:`take_values` joins it, or its default, to ``base``."""
+    return path_text(max_length)._replace(is_path=True)
 
 
 def texts(max_items: int, min_items: int = 0, max_length: int = 256) -> Setting:
@@ -263,10 +272,10 @@ def take_required(declaration: type, fields: Fields, keys: Collection[str] | Non
     }
 
 
-def take_values(declaration: type, fields: Fields, base: Path | None = None) -> dict[str, Any]:
+def take_values(declaration: type, fields: Fields, base: Folder | None = None) -> dict[str, Any]:
     """The arguments for the class's constructor. Other fields remain unread, and the caller must refuse them.
 
-    Each :class:`Path`, also a default, is joined to ``base``. Raises :class:`MalformedError`.
+    Paths are relative to ``base``. Raises :class:`MalformedError`.
     """
     values = {}
     for setting in declared(declaration):
@@ -275,11 +284,12 @@ def take_values(declaration: type, fields: Fields, base: Path | None = None) -> 
         else:
             value = setting.default
         if value is not MISSING:
-            values[setting.attribute] = base / value if base is not None and isinstance(value, Path) else value
+            is_relative = setting.kind.is_path and value is not None
+            values[setting.attribute] = base / value if is_relative and base is not None else value
     return values
 
 
-def read_table(declaration: type[_Table], fields: Fields, base: Path | None = None, /, **others: object) -> _Table:
+def read_table(declaration: type[_Table], fields: Fields, base: Folder | None = None, /, **others: object) -> _Table:
     """Reads a table that has no other fields than these settings. Raises :class:`MalformedError`.
 
     ``others`` are the constructor's arguments that are not settings.

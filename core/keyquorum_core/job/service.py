@@ -83,11 +83,9 @@ _SECONDS: Final = INTEGER.read_by(Fields.raw)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
-    """The owner's settings and limits for a service. Raises :class:`MalformedError` for invalid values.
+    """The owner's settings and limits for a service. Raises :class:`MalformedError` for invalid values."""
 
-    A member with a setting's kind in its annotation is also a setting of service.toml.
-    """
-
+    # A member with a setting's kind in its annotation is also a setting of service.toml.
     name: Annotated[str, text(PRINCIPAL), TEXT]
     """Agents ask for ``OWNER/NAME``."""
     machines: Annotated[tuple[Mapping[str, str], ...], _MACHINES, _MACHINE_TABLES, WHO_MAY_RUN] = field(hash=False)
