@@ -9,10 +9,9 @@ setting::
 :func:`read_table` reads such a table. A setting without a default is required. Rules that involve several settings are
 checked by the caller.
 
-``make reference`` copies the docstring into the manual, so its links are relative to docs/reference. If the default
-value does not explain itself, end the docstring with "Default: …". End it with "Required." if the caller refuses the
-default. Docstrings are not read at run time.
-'''
+``make reference`` copies the docstring into the manual, so its links are relative to docs/reference. A class
+of the API reference therefore cannot have links. If the default value does not explain itself, end the docstring with
+"Default: …". End it with "Required." if the caller refuses the default. Docstrings are not read at run time.'''
 
 from __future__ import annotations
 

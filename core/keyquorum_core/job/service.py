@@ -102,8 +102,7 @@ class Service:
     listed: Annotated[bool, optional(TRUE, False)] = False
     """Whether the service runs only while the ledger lists it (:mod:`keyquorum_core.changes.owners`)."""
     port: Annotated[int, _PORT, INTEGER.read_by(_PORT.read)] = 0
-    """The entrypoint's port on 127.0.0.1 to which [users can connect](../guides/owner/services.md#let-users-connect).
-    Without it, the service has no channel."""
+    """The entrypoint's port on 127.0.0.1 to which users can connect. Without it, the service has no channel."""
 
     def __post_init__(self) -> None:
         check_members(self, "service")
