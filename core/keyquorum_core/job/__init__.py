@@ -7,6 +7,7 @@
 - ``file_hash``: the digests of its files
 - ``options``: the optional members of a manifest
 - ``service``: the member that makes a job a long-running service
+- ``setting_kinds``: how job.toml and service.toml fill in those members
 - ``bundle``: the files of a job, as one archive
 - ``attachments``: secrets, packages and images in a bundle
 - ``bundle_names``: the allowed file names in a bundle

@@ -12,6 +12,7 @@ See docs/guides/operator/inbox.md.
 - ``inbox``: lists, signs, refuses and postpones
 - ``rival_rosters``: refuses to sign a second roster of one version
 - ``own_proposals``: warns when a signed proposal has left the board
+- ``cluster_file``: declares the settings in ``cluster.yaml``
 - ``declaration``: reads ``cluster.yaml``
 - ``planning``: the documents that make the cluster match ``cluster.yaml``
 - ``mixed_plans``: warns of a plan that both restricts and permits

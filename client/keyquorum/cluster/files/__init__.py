@@ -4,6 +4,7 @@
 - ``outputs``: writes new files completely or not at all
 - ``placing``: writes files whose names a job chose
 - ``profiles``: finds the default profile and named ones
+- ``profile_settings``: declares the settings in a profile
 - ``documents``: reads documents that people write, in YAML or JSON
 - ``authorities``: reads a file of trusted certificate authorities
 - ``streams``: reads and writes a path or an open file
