@@ -37,6 +37,7 @@ from benchmarks import (
     policy,
     prepare,
     release,
+    round_trips,
     small_secrets,
     tunnel,
 )
@@ -72,6 +73,7 @@ PUBLISHED: dict[str, Part] = {
 
 PARTS: dict[str, Part] = PUBLISHED | {
     "release": release.measure,
+    "round-trips": round_trips.measure,
     "gate": gate.measure,
     "tunnel": tunnel.measure,
     "transfer": client.measure_transfers,

@@ -1,0 +1,123 @@
+"""Counts the round trips that each everyday call waits for in sequence, under "3 of 5".
+
+One link at a time gets a round trip of 100 ms: first the one from the caller to the coordinator, and then those from
+the coordinator to all custodians. The time that this adds to a call, divided by 100 ms, is the number of round trips.
+The worker stays beside the coordinator.
+"""
+
+from __future__ import annotations
+
+import itertools
+import statistics
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import keyquorum
+from benchmarks.support.distance import Distance, move_away
+from keyquorum_local.cluster import Cluster
+from keyquorum_local.layout import Layout, create
+from keyquorum_runtime.listeners.ports import choose_port
+
+KEY, CLASSIFICATION = "bench", "research"
+ROUND_TRIP_SECONDS = 0.1
+AIMS = {
+    "decrypt": (1, 1),
+    "decrypt_in_new_client": (3, 1),
+    "job": (2.5, 2.4),
+    "job_in_new_client": (5, 3),
+    "executor": (7, 3),
+    "encrypt_and_push": (7, 5),
+    "grant": (4, 3),
+}
+"""For each call, the round trips to the coordinator and those to the custodians."""
+
+
+class EverydayCalls:
+    """Has a method for each name in :data:`AIMS`."""
+
+    def __init__(self, connect: Callable[[], keyquorum.Client], client: keyquorum.Client, folder: Path) -> None:
+        self._connect = connect
+        self._client = client
+        self._folder = folder
+        self._numbers = itertools.count()
+        self._job = folder / "job"
+        self._job.mkdir()
+        (self._job / "main.py").write_text("pass")
+        client.key_create(KEY)
+        self._secret = client.encrypt(KEY, b"secret", classification=CLASSIFICATION)
+        self.encrypt_and_push()
+
+    def decrypt(self, client: keyquorum.Client | None = None) -> None:
+        (client or self._client).decrypt(self._secret, key=KEY, classification=CLASSIFICATION)
+
+    def decrypt_in_new_client(self) -> None:
+        with self._connect() as client:
+            self.decrypt(client)
+
+    def job(self, client: keyquorum.Client | None = None) -> None:
+        client = client or self._client
+        job = client.submit(
+            self._job, key=KEY, classification=CLASSIFICATION, regions="eu", entrypoint="python main.py"
+        )
+        client.result(job).close()
+
+    def job_in_new_client(self) -> None:
+        with self._connect() as client:
+            self.job(client)
+
+    def executor(self) -> None:
+        with self._client.executor(key=KEY, classification=CLASSIFICATION, regions="eu") as executor:
+            executor.submit(int).result()
+
+    def encrypt_and_push(self) -> None:
+        name = f"data-{next(self._numbers)}"
+        file = self._folder / f"{name}.kqs"
+        self._client.encrypt(KEY, self._job / "main.py", file, classification=CLASSIFICATION, name=name)
+        self._client.data_push(file)
+
+    def grant(self) -> None:
+        self._client.grant_create("data-0", to="alice", until="1h")
+
+
+def _relays(stack: ExitStack, layout: Layout) -> dict[str, list[Distance]]:
+    """Put a relay on each link of a cluster that has not started yet."""
+    address, port = keyquorum.load_profile(layout.profile).coordinator, choose_port()
+    layout.profile.write_text(layout.profile.read_text().replace(address, f"127.0.0.1:{port}"))
+    return {
+        "to_coordinator": [stack.enter_context(Distance(port, int(address.rpartition(":")[2])))],
+        "to_custodians": [stack.enter_context(Distance(*move_away(layout, name))) for name, _ in layout.custodians],
+    }
+
+
+def _median_seconds(call: Callable[[], object], delayed: Sequence[Distance], repeats: int) -> float:
+    """The first call does not count, because the coordinator adapts its timeouts to the custodians' latency."""
+    for relay in delayed:
+        relay.set(ROUND_TRIP_SECONDS * 1000 / 2)
+    seconds = []
+    for _ in range(repeats + 1):
+        started = time.perf_counter()
+        call()
+        seconds.append(time.perf_counter() - started)
+    for relay in delayed:
+        relay.set(0)
+    return statistics.median(seconds[1:])
+
+
+def measure(scratch: Path, *, repeats: int = 5) -> dict[str, object]:
+    layout = create(scratch / "cluster", temporary=True)
+    connect = partial(keyquorum.connect, layout.profile, passphrase=layout.owner_passphrase.read_text())
+    results: dict[str, object] = {}
+    with ExitStack() as stack:
+        links = _relays(stack, layout)
+        stack.enter_context(Cluster(layout))
+        calls = EverydayCalls(connect, stack.enter_context(connect()), scratch)
+        for name, aim in AIMS.items():
+            call = getattr(calls, name)
+            undelayed = _median_seconds(call, (), repeats)
+            added = {link: _median_seconds(call, relays, repeats) - undelayed for link, relays in links.items()}
+            counts = {link: round(seconds / ROUND_TRIP_SECONDS, 1) for link, seconds in added.items()}
+            results[name] = {"undelayed_ms": round(undelayed * 1000), **counts, "target": f"{aim[0]} + {aim[1]}"}
+    return results
