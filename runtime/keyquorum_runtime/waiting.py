@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+from collections.abc import AsyncIterator, Coroutine, Iterable
+from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar
 
 _CANCEL_AGAIN_SECONDS: Final = 2.0
@@ -41,3 +42,16 @@ async def end_tasks(tasks: Iterable[asyncio.Task[object]]) -> None:
         for task in ended:
             if not task.cancelled():
                 task.exception()
+
+
+@asynccontextmanager
+async def meanwhile(work: Coroutine[Any, Any, T]) -> AsyncIterator[asyncio.Task[T]]:
+    """Run ``work`` beside the block, so that their round trips overlap.
+
+    Its error is raised only where the block awaits the task. If the block ends first, the task is cancelled.
+    """
+    task = asyncio.create_task(work)
+    try:
+        yield task
+    finally:
+        await end_tasks([task])

@@ -74,6 +74,7 @@ from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, part, shown, to_verify
 from keyquorum_runtime.tracing import ROOT, Span
+from keyquorum_runtime.waiting import meanwhile
 
 _LOG = logging.getLogger("keyquorum")
 TRANSFERS = 8  # submits at the same time, and as many downloads; the others wait for their turn
@@ -242,7 +243,9 @@ class JobMethods:
                 epoch = NewestEpoch(self._session, connection, key, early=early)
             with closing(epoch):
                 with connection.waiting(order.end or time.time() + DEFAULT_WINDOW):
-                    await epoch.at_hand()
+                    async with meanwhile(self._regions.hints(connection)) as hints:
+                        await epoch.at_hand()
+                        await hints
                     spelled = await self._regions.spell(connection, order.settings.regions, self._session.profile)
                     resolved = await resolve(self._session, replace(order.settings, regions=spelled))
                     resolved = await GrantMethods(self._session).for_grants(order.folder, resolved)

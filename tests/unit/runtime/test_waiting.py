@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from keyquorum_runtime import waiting
-from keyquorum_runtime.waiting import end_tasks, set_within
+from keyquorum_runtime.waiting import end_tasks, meanwhile, set_within
 
 
 async def test_a_wait_says_whether_the_event_came():
@@ -49,3 +49,25 @@ async def test_a_task_that_misses_one_cancellation_still_ends(monkeypatch):
     await asyncio.sleep(0)
     await end_tasks(tasks)
     assert [task.cancelled() for task in tasks] == [True, False]
+
+
+async def test_work_beside_a_block_overlaps_with_it_and_does_not_outlive_it():
+    began = asyncio.Event()
+
+    async def work():
+        began.set()
+        await asyncio.Event().wait()
+
+    async with meanwhile(work()) as task:
+        await began.wait()
+    assert task.cancelled()
+
+
+async def test_the_error_of_work_beside_a_block_is_raised_only_where_it_is_awaited():
+    async def fail():
+        raise KeyError
+
+    async with meanwhile(fail()) as ignored, meanwhile(fail()) as awaited:
+        with pytest.raises(KeyError):
+            await awaited
+    assert ignored.done()

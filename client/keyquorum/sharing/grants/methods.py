@@ -40,6 +40,7 @@ from keyquorum_core.job.bundle_names import check_name
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import sealing_pb2
 from keyquorum_runtime.rpc.unverified import ignored
+from keyquorum_runtime.waiting import meanwhile
 
 _ID = re.compile("[0-9a-f]{32}")
 _LOG = logging.getLogger("keyquorum")
@@ -100,9 +101,11 @@ class GrantMethods:
         if legacy and not fits_legacy:
             expected = "no identity, images, runs, nodes or review, and a digest from `grant digest --legacy`"
             raise wrong("legacy", expected, legacy)
-        owner, header = await self._session.unlocked("owner"), await find_data(self._session, data)
-        await require_own(self._session, header)
-        fingerprint = "" if legacy else await self.fingerprint_of(to, identity)
+        owner = await self._session.unlocked("owner")
+        async with meanwhile(self._grantee(to, identity, legacy=legacy)) as grantee:
+            header = await find_data(self._session, data)
+            await require_own(self._session, header)
+            fingerprint, stated_by = await grantee
         now = int(self._session.clock())
         grant = Grant(
             data_sha256=header.digest,
@@ -125,11 +128,20 @@ class GrantMethods:
             raise wrong("until", "a time in the future", until)
         for name in grant.outputs:
             check_name(name)
-        stated_by = self._session.profile.roster if not legacy and identity is None else None
         made = await self.add_grant(header, grant, stated_by=stated_by)
         for gap in grant.gaps:
             _LOG.warning("warning: grant %s: %s", made.id, gap)
         return made
+
+    async def _grantee(
+        self, name: str, given: str | os.PathLike[str] | None, *, legacy: bool
+    ) -> tuple[str, Roster | None]:
+        """Return the grantee's fingerprint, and the roster whose custodians have stated it, if they were asked."""
+        if legacy:
+            return "", None
+        fingerprint = await self.fingerprint_of(name, given)
+        # The answer to another question can pin a later roster, whose custodians have not stated this fingerprint.
+        return fingerprint, self._session.profile.roster if given is None else None
 
     def _permits_legacy(self) -> bool:
         """Only the signed roster may select the weaker format. The coordinator could fake any error or version."""
