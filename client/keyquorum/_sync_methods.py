@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
@@ -19,16 +18,28 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
+def _describe(call: Callable[..., object], method: Callable[..., object], returned: str) -> None:
+    """Give ``call`` the name, docstring and parameters of ``method``.
+
+    ``functools.wraps`` would also set ``__wrapped__``. Recent versions of ``unittest.mock`` follow it, so the methods
+    of ``Mock(spec=Client)`` would return coroutines.
+    """
+    call.__name__ = method.__name__
+    call.__qualname__ = f"SyncMethods.{method.__name__}"
+    call.__doc__ = method.__doc__
+    call.__annotations__ = {**method.__annotations__, "return": returned}
+    vars(call)["__signature__"] = inspect.signature(method).replace(return_annotation=returned)
+
+
 def _blocking(
     method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[SyncMethods, P], T]:
     """Return a method with the same signature and docstring that waits for the result."""
 
-    @functools.wraps(method, assigned=("__name__", "__doc__", "__annotations__"))
     def call(self: SyncMethods, /, *args: Any, **kwargs: Any) -> Any:
         return self._run(getattr(self._async, method.__name__)(*args, **kwargs))
 
-    call.__qualname__ = f"SyncMethods.{method.__name__}"
+    _describe(call, method, method.__annotations__["return"])
     return call
 
 
@@ -37,15 +48,10 @@ def _iterating(
 ) -> Callable[Concatenate[SyncMethods, P], Generator[T, None, None]]:
     """The same for a method that yields items. The new method returns an ordinary generator."""
 
-    @functools.wraps(method, assigned=("__name__", "__doc__", "__annotations__"))
     def call(self: SyncMethods, /, *args: Any, **kwargs: Any) -> Any:
         return self._iterate(getattr(self._async, method.__name__)(*args, **kwargs))
 
-    call.__qualname__ = f"SyncMethods.{method.__name__}"
-    signature = inspect.signature(method)
-    returned = signature.return_annotation.removeprefix("Async").replace(", None]", ", None, None]")
-    vars(call)["__signature__"] = signature.replace(return_annotation=returned)
-    call.__annotations__ = {**method.__annotations__, "return": returned}
+    _describe(call, method, method.__annotations__["return"].removeprefix("Async").replace(", None]", ", None, None]"))
     return call
 
 

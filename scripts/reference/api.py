@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import keyquorum
+from keyquorum.aio import AsyncClient
 from scripts.reference.markdown import page, prose, summary, table
 
 MODULES = ("keyquorum.inbox", "keyquorum.parquet", "keyquorum.prepare", "keyquorum_gpu_worker")
@@ -162,16 +163,17 @@ def _type(annotation: str) -> str:
 
 def _signature(name: str, function: Any) -> str:
     """The parameters as the source has them, with the value of each constant that is a default."""
-    node: Any = ast.parse(textwrap.dedent(inspect.getsource(function))).body[0]
+    # The synchronous client's methods call asynchronous ones, whose source has all but the return type.
+    waits = function.__module__ == "keyquorum._sync_methods"
+    written = getattr(AsyncClient, function.__name__) if waits else function
+    node: Any = ast.parse(textwrap.dedent(inspect.getsource(written))).body[0]
     node.args.args = [each for each in node.args.args if each.arg not in ("self", "cls")]
     node.args.posonlyargs = [each for each in node.args.posonlyargs if each.arg != "self"]
     for defaults in (node.args.defaults, node.args.kw_defaults):
         for place, default in enumerate(defaults):
-            value = inspect.unwrap(function).__globals__.get(getattr(default, "id", ""))
+            value = inspect.unwrap(written).__globals__.get(getattr(default, "id", ""))
             if type(value) in (int, float, str):
                 defaults[place] = ast.Constant(value)
-    # The synchronous client's methods wrap asynchronous ones, so the source does not show how they return.
-    waits = function.__module__ == "keyquorum._sync_methods"
     is_async = isinstance(node, ast.AsyncFunctionDef) and not waits
     start = f"{'async ' * is_async}def {name.rpartition('.')[2]}("
     end = f") -> {inspect.signature(function).return_annotation if waits else ast.unparse(node.returns)}"

@@ -173,7 +173,8 @@ def test_every_type_that_a_public_function_method_or_property_returns_is_exporte
         functions += [] if kind in documents else filter(inspect.isfunction, members)
     returned = {}
     for function in map(inspect.unwrap, functions):
-        if function.__module__.startswith("keyquorum"):
+        # The methods of the synchronous client return the same types as those of the asynchronous one.
+        if function.__module__.startswith("keyquorum") and function.__module__ != "keyquorum._sync_methods":
             annotation = function.__annotations__["return"]
             if isinstance(annotation, str):
                 annotation = eval(annotation, names_for_annotations(function.__module__))  # noqa: S307
@@ -191,6 +192,12 @@ def test_both_clients_have_these_methods_with_the_same_parameters() -> None:
         theirs = inspect.signature(getattr(AsyncClient, name)).parameters
         assert list(ours.values()) == list(theirs.values()), name
     assert inspect.signature(keyquorum.connect).parameters == inspect.signature(keyquorum.aio.connect).parameters
+
+
+@pytest.mark.quick
+def test_a_mock_of_the_synchronous_client_returns_no_coroutines() -> None:
+    # Recent versions of unittest.mock unwrap each method of a spec to decide this.
+    assert [name for name in METHODS if inspect.iscoroutinefunction(inspect.unwrap(getattr(Client, name)))] == []
 
 
 def test_the_generated_methods_of_the_asynchronous_client_are_current() -> None:
