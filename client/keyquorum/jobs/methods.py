@@ -243,7 +243,7 @@ class JobMethods:
                 epoch = NewestEpoch(self._session, connection, key, early=early)
             with closing(epoch):
                 with connection.waiting(order.end or time.time() + DEFAULT_WINDOW):
-                    async with meanwhile(self._regions.hints(connection)) as hints:
+                    async with meanwhile(self._regions.hints(connection, warn=False)) as hints:
                         await epoch.at_hand()
                         await hints
                     spelled = await self._regions.spell(connection, order.settings.regions, self._session.profile)

@@ -42,14 +42,19 @@ class Regions:
         self._hints: Sequence[pb.CustodianHealth] = ()
         self._stated: EpochListings | None = None
 
-    async def hints(self, connection: ClientConnection) -> Sequence[pb.CustodianHealth]:
-        """What the coordinator says of each custodian. It is at most a minute old."""
+    async def hints(self, connection: ClientConnection, *, warn: bool = True) -> Sequence[pb.CustodianHealth]:
+        """What the coordinator says of each custodian. It is at most a minute old.
+
+        A caller that only asks in advance turns ``warn`` off, because the next call repeats a question that failed.
+        """
         if time.monotonic() - self._asked > _KEEP_SECONDS:
             self._stated = None
             try:
                 described = hint(await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest()))
                 self._known, self._hints = _agreed(described), described.custodians
             except KeyquorumError as error:  # the job does not need this hint
+                if not warn:
+                    return self._hints
                 _LOG.warning("the cluster's regions could not be read: %s", error.message)
             self._asked = time.monotonic() if self._known else -math.inf
         return self._hints
