@@ -14,7 +14,7 @@ from typing import Any
 
 from keyquorum_core.encoding import setting_fields
 from keyquorum_core.encoding.record_fields import FieldKind
-from keyquorum_core.encoding.setting_fields import Declared, Setting, Topic, declared
+from keyquorum_core.encoding.setting_fields import Declared, ManualTable, Setting, declared
 from scripts.reference.markdown import ROOT
 
 
@@ -92,7 +92,7 @@ def _rows(declaration: type, prefix: str, outer_topic: str) -> Iterator[tuple[st
     """Each row with the name of its table. A nested table has a row of its own only if it has a docstring."""
     for setting in declared(declaration):
         kind, name = setting.kind, prefix + setting.key
-        topic = next((mark.name for mark in setting.annotations if isinstance(mark, Topic)), outer_topic)
+        topic = next((mark.name for mark in setting.annotations if isinstance(mark, ManualTable)), outer_topic)
         docstring = _docstrings(declaration).get(setting.attribute)
         if kind.table is None:
             if docstring is None:

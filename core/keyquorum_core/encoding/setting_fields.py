@@ -78,7 +78,7 @@ class Setting(NamedTuple):
         return self._replace(absent=value)
 
 
-class Topic(NamedTuple):
+class ManualTable(NamedTuple):
     """A further annotation, which puts a setting into another table of its page than the first."""
 
     name: str

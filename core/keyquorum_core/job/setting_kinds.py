@@ -15,9 +15,9 @@ from keyquorum_core.encoding.setting_fields import (
     NUMBER,
     TEXT,
     TEXTS,
+    ManualTable,
     Setting,
     SettingsTable,
-    Topic,
     bad_setting,
     by_name,
     either,
@@ -27,9 +27,9 @@ from keyquorum_core.encoding.strict_json import Fields
 
 ARGUMENT: Final = object()
 """A further annotation: ``submit`` has an argument with the setting's name, which is read like the setting."""
-WHO_MAY_RUN: Final = Topic("who may run it")
-WHAT_IT_GETS: Final = Topic("what it gets")
-LIMITS: Final = Topic("limits")
+WHO_MAY_RUN: Final = ManualTable("who may run it")
+WHAT_IT_GETS: Final = ManualTable("what it gets")
+LIMITS: Final = ManualTable("limits")
 
 
 def words(min_items: int = 1, split: Callable[[str], list[str]] = lambda word: [word]) -> Setting:

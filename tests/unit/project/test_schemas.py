@@ -27,7 +27,7 @@ from keyquorum.services.folder import read_service
 from keyquorum_admission import config as admission
 from keyquorum_coordinator import config as coordinator
 from keyquorum_core.encoding import setting_fields
-from keyquorum_core.encoding.setting_fields import TEXT, SettingsTable, Topic, choice, integer, read_table
+from keyquorum_core.encoding.setting_fields import TEXT, ManualTable, SettingsTable, choice, integer, read_table
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError
 from keyquorum_core.joining.fingerprint_phrase import words_of
@@ -347,7 +347,7 @@ class ToyLimit(SettingsTable):
     unit: Annotated[str, choice("s", "m")] = ""
     """The unit of all
     times. Default: ``s``, or that of ``TOY_UNIT``."""
-    owner: Annotated[str, TEXT, Topic("people")] = ""
+    owner: Annotated[str, TEXT, ManualTable("people")] = ""
     """Whose limit it is. Required."""
 
 

@@ -25,8 +25,8 @@ from keyquorum_core.encoding.setting_fields import (
     NUMBERS,
     TABLE,
     TEXT,
+    ManualTable,
     SettingsTable,
-    Topic,
     by_name,
     choice,
     hex_bytes,
@@ -357,17 +357,19 @@ class _AggregateTable(SettingsTable):
 class PipelineFile(SettingsTable):
     """The top level of a pipeline's file."""
 
-    input: Annotated[InputSettings, table(InputSettings), Topic("input")] = InputSettings()
-    types: Annotated[Mapping[str, str], by_name(choice(*CSV_TYPES), _types), Topic("input")] = {}
+    input: Annotated[InputSettings, table(InputSettings), ManualTable("input")] = InputSettings()
+    types: Annotated[Mapping[str, str], by_name(choice(*CSV_TYPES), _types), ManualTable("input")] = {}
     """The type of a column of CSV, Excel or JSON Lines. Default: ``string``."""
     name: Annotated[str, matching(KEY_ID, "pipeline name")]
     """The pipeline's name. It also names the key of its tokens."""
     keys: Annotated[PipelineKeySettings | None, table(PipelineKeySettings)] = None
     columns: Annotated[Sequence[tuple[str, Fields]], by_name(table(_ColumnTable), _tables)] = ()
     project: Annotated[Sequence[Fields], tables(lambda: Projection).read_by(_items)] = ()
-    dataset: Annotated[str, matching(KEY_ID, "data set id"), Topic("aggregates")] = ""
+    dataset: Annotated[str, matching(KEY_ID, "data set id"), ManualTable("aggregates")] = ""
     """Whose privacy budget the aggregates spend. They need this field."""
-    aggregate: Annotated[Sequence[Fields], tables(lambda: _AggregateTable).read_by(_items), Topic("aggregates")] = ()
+    aggregate: Annotated[
+        Sequence[Fields], tables(lambda: _AggregateTable).read_by(_items), ManualTable("aggregates")
+    ] = ()
 
 
 def _column(fields: Fields, name: str, settings: InputSettings) -> Column:

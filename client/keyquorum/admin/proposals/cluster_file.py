@@ -16,8 +16,8 @@ from keyquorum_core.encoding.setting_fields import (
     TABLE,
     TEXT,
     TEXTS,
+    ManualTable,
     SettingsTable,
-    Topic,
     by_name,
     either,
     integer,
@@ -31,7 +31,7 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.joining.pools import MAX_REPLICAS
 
 _PHRASE: Final = either(TEXT, NOTHING)
-_RULES: Final = Topic("rules")
+_RULES: Final = ManualTable("rules")
 
 
 class _Operators(SettingsTable):
@@ -116,7 +116,7 @@ class ClusterFile(SettingsTable):
     owners: Annotated[Fields | None, by_name(_PHRASE, Fields.object)] = None
     """The owner's fingerprint phrase, or nothing. Default: unchanged."""
     issuers: Annotated[dict[str, object] | None, by_name(table(_Issuer), Fields.object).then(Fields.rest)] = None
-    workers: Annotated[Fields | None, section(_Workers), Topic("workers")] = None
+    workers: Annotated[Fields | None, section(_Workers), ManualTable("workers")] = None
     quorum: Annotated[object, either(INTEGER, TABLE).with_settings(lambda: _Rule), _RULES]
     """How many custodians can release a key, or a rule with the following fields. A quorum must meet all of them."""
     classifications: Annotated[object, either(TEXTS, TABLE, path_text()), _RULES] = ""

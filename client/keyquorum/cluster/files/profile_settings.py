@@ -5,7 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated
 
-from keyquorum_core.encoding.setting_fields import TABLE, TEXT, SettingsTable, Topic, hex_bytes, path, section, text
+from keyquorum_core.encoding.setting_fields import (
+    TABLE,
+    TEXT,
+    ManualTable,
+    SettingsTable,
+    hex_bytes,
+    path,
+    section,
+    text,
+)
 from keyquorum_core.encoding.strict_json import Fields
 
 
@@ -60,4 +69,4 @@ class ProfileFile(SettingsTable):
     """``drill.pub.json``; only to run drills."""
     owner: Annotated[Fields | None, section(OwnerSection)] = None
     operator: Annotated[Fields | None, section(OperatorSection)] = None
-    workload: Annotated[Fields | None, TABLE.with_settings(_workload_section), Topic("workloads")] = None
+    workload: Annotated[Fields | None, TABLE.with_settings(_workload_section), ManualTable("workloads")] = None

@@ -21,9 +21,9 @@ from keyquorum_core.encoding.setting_fields import (
     TABLE,
     TEXT,
     TEXTS,
+    ManualTable,
     Setting,
     SettingsTable,
-    Topic,
     choice,
     inline,
     integer,
@@ -293,7 +293,7 @@ class _ClassificationTable(SettingsTable):
 
 
 class _Classifications(SettingsTable):
-    NAME: Annotated[Fields, section(_ClassificationTable), Topic("controls")]
+    NAME: Annotated[Fields, section(_ClassificationTable), ManualTable("controls")]
 
 
 class _Order(SettingsTable):
