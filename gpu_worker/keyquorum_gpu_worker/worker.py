@@ -47,7 +47,8 @@ _LONGEST_PAUSE = 10.0
 
 
 def check_machine(config: WorkerConfig) -> tuple[dict[str, object], list[ProbeOutcome]]:
-    """The jail's protections, and all checks. This blocks. Raises :class:`RefusedError` if no job can be confined."""
+    """The sandbox's protections, and all checks. This blocks. Raises :class:`RefusedError` if no job can be
+    confined."""
     scratch = choose_base(config.scratch)
     layers, checks = check_sandbox(scratch)
     checks = check_installers(scratch, checks)

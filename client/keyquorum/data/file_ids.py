@@ -112,7 +112,8 @@ def _is_whole(body: ByteSource, about: DataSetDescription, report: ProgressCallb
 async def may_end_header_id(session: Session, found: DataFile) -> bool:
     """Whether the id in a header under a data key may end a registration, once that key has opened the header.
 
-    Release 0.2 registers files under this id, and so does this one while the roster names no oldest release."""
+    Release 0.2 registers files under this id, and so does this one while the roster names no minimum cluster
+    version."""
     # It could name an age recipient, small secrets, or a file that is registered by its content.
     if has_kind(found.file_id):
         return False

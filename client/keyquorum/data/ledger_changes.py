@@ -74,7 +74,7 @@ class DataSetChanges:
 
     @classmethod
     async def of(cls, session: Session) -> Self | None:
-        """None if the roster names no oldest release."""
+        """None if the roster names no minimum cluster version."""
         if not protocol_of(session.profile.roster).by_ledger:
             return None
         return cls(session, session.changes("owner"), await session.unlocked("owner"))

@@ -235,7 +235,7 @@ class JobMethods:
         is_small = sum(file.size for file in order.folder.files) <= SMALL_BYTES
         # A delegate seals its job's key to the epoch at once, and approvers are not asked about a doubtful job.
         early = is_small and owner.delegate is None and not self._session.reason
-        # The cluster may have raised its oldest release. A public manifest could not be taken back.
+        # The cluster may have raised its minimum cluster version. A public manifest could not be taken back.
         early &= self._session.profile.roster.is_at_least("0.4")
         repeats = 3
         while True:

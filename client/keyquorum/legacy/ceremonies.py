@@ -1,4 +1,5 @@
-"""Ceremonies under a roster without an oldest release: certificates and receipts are all that the client verifies."""
+"""Ceremonies under a roster without a minimum cluster version: certificates and receipts are all that the client
+verifies."""
 
 from __future__ import annotations
 

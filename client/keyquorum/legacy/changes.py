@@ -1,4 +1,5 @@
-"""The ledger of a cluster without an oldest release has no changes: no transfer, no delegation and no erasure."""
+"""The ledger of a cluster without a minimum cluster version has no changes: no transfer, no delegation and no
+erasure."""
 
 from __future__ import annotations
 

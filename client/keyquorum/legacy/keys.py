@@ -1,4 +1,5 @@
-"""Keys under a roster without an oldest release: only the coordinator says which epochs exist, and in which state."""
+"""Keys under a roster without a minimum cluster version: only the coordinator says which epochs exist, and in which
+state."""
 
 from __future__ import annotations
 

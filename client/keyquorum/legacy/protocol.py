@@ -1,4 +1,4 @@
-"""Chooses between today's protocol and that of a cluster without an oldest release.
+"""Chooses between today's protocol and that of a cluster without a minimum cluster version.
 
 A profile can get a newer roster at any moment. So callers ask :func:`protocol_of` again at each step.
 """

@@ -1,4 +1,4 @@
-"""An owner's changes under a roster that names no oldest release: custodians confirm them with receipts."""
+"""An owner's changes under a roster that names no minimum cluster version: custodians confirm them with receipts."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """What the coordinator needs only for releases 0.1 to 0.3.
 
-- ``protocol``: chooses the next four in a cluster without an oldest release
+- ``protocol``: chooses the next four in a cluster without a minimum cluster version
 - ``ledger``: a ledger that has no changes
 - ``ceremonies``: ceremonies that wait for no decision
 - ``api``: what callers do not get

@@ -1,4 +1,4 @@
-"""What callers do not get in a cluster without an oldest release."""
+"""What callers do not get in a cluster without a minimum cluster version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The ledger of a cluster without an oldest release. It has no changes, and custodians make no statements about it."""
+"""The ledger of a cluster without a minimum cluster version. It has no changes, and custodians make no statements about
+it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Gives the operators' revocations to each custodian, under a roster that names no oldest release."""
+"""Gives the operators' revocations to each custodian, under a roster that names no minimum cluster version."""
 
 from __future__ import annotations
 

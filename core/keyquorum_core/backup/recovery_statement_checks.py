@@ -1,7 +1,7 @@
 """Evaluates the other custodians' testimonies to a restored custodian (docs/spec/backup.md).
 
 The coordinator can hold back testimonies, and an unqualified set of custodians can lie. So the custodian needs enough
-testimonies that every deciding set has an honest member among their authors (:mod:`keyquorum_core.commit_quorums`).
+testimonies that every commit quorum has an honest member among their authors (:mod:`keyquorum_core.commit_quorums`).
 Then one of the authors took part in every decision.
 """
 

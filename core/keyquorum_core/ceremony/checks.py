@@ -32,8 +32,8 @@ def check_present(plan: CeremonyPlan, present: Collection[str]) -> tuple[str, ..
     """Checks that the custodians present may make the epoch without the others. Returns the absent ones, sorted.
 
     In *generate*, all custodians must take part. In *rotate*, at most ``absent_at_most`` of the key's policy may be
-    absent, and those present must be a deciding set. Any two deciding sets share an honest custodian, which signs only
-    one certificate for each epoch number. So an epoch is never made twice.
+    absent, and those present must be a commit quorum. Any two commit quorums share an honest custodian, which signs
+    only one certificate for each epoch number. So an epoch is never made twice.
     """
     absent = check_signers(plan, present)
     # Two groups without a common honest custodian could each make this epoch, with different seeds.

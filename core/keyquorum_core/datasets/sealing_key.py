@@ -1,7 +1,7 @@
 """The sealing key of an epoch: one HPKE key pair for each seed. Exact bytes: docs/spec/data-set.md.
 
 Every holder of a seed derives the same pair. A custodian knows only the public keys of its own seeds, so each one signs
-its own *endorsement*. A ``.kqpub`` file has all public keys, the endorsements of a deciding set, and the roster.
+its own *endorsement*. A ``.kqpub`` file has all public keys, the endorsements of a commit quorum, and the roster.
 """
 
 from __future__ import annotations
@@ -261,7 +261,7 @@ def _committee(roster: Roster) -> object:
 
 
 def _lasting(quorum: Quorum, seconds_left: Mapping[str, int]) -> list[str]:
-    """The signers whose endorsements last at least a tenth as long as those of a deciding set.
+    """The signers whose endorsements last at least a tenth as long as those of a commit quorum.
 
     The file ends with its first endorsement, so one liar could end it at once. But the stored endorsement of an absent
     custodian should stay, because the key is not confirmed without it."""
@@ -277,7 +277,7 @@ def assemble(
     roster_envelope: bytes, key_id: str, epoch: int, offers: Mapping[str, tuple[bytes, Sequence[bytes]]], now: int
 ) -> SealingKey:
     """Joins each custodian's endorsement and public keys. Leaves out those that are invalid, end early, or contradict
-    most holders of a seed. Raises :class:`RefusedError` (``NO_QUORUM``) unless a deciding set remains."""
+    most holders of a seed. Raises :class:`RefusedError` (``NO_QUORUM``) unless a commit quorum remains."""
     roster = peek_roster(roster_envelope)
     quorum = roster.quorum_of()
     held: dict[str, dict[int, bytes]] = {}

@@ -69,7 +69,7 @@ class LogTrust:
     needed: int = 0
     """How many independent witnesses are enough to decide."""
     roster: ReadersRoster | None = field(default=None, compare=False)
-    """The source of these keys. None if it names no oldest release, because custodians then state nothing."""
+    """The source of these keys. None if it names no minimum cluster version, because custodians then state nothing."""
 
     def open(self, data: bytes) -> SignedCheckpoint:
         """Verify only the log's signatures, with :func:`open_checkpoint`."""
@@ -144,9 +144,9 @@ class LogTrust:
         """Whether these voters can decide together which history of the log is the only one.
 
         Any two sets that can decide have a member in common that cosigns only one history, whichever unqualified set of
-        custodians an attacker controls. Without independent witnesses, the deciding sets of custodians can decide. With
-        them, ``needed`` witnesses or *all* custodians can decide. A smaller set of custodians is not enough then: it
-        may have no honest member in common with the witnesses, so both could decide for different histories.
+        custodians an attacker controls. Without independent witnesses, the commit quorums of custodians can decide.
+        With them, ``needed`` witnesses or *all* custodians can decide. A smaller set of custodians is not enough then:
+        it may have no honest member in common with the witnesses, so both could decide for different histories.
         """
         found = set(names)
         if not self.independent:

@@ -1,9 +1,9 @@
 """Checks a roster that names new operators, for a cluster whose operators lost their keys.
 
-A deciding set of custodians signs the next roster in place of the operators
+A commit quorum of custodians signs the next roster in place of the operators
 (:func:`keyquorum_core.operators.succession.open_successor`). Each custodian signs only when its own operator asked for
 it, and after a public waiting period. The operators of the current roster can stop this at any time: they sign another
-roster. An attacker never controls a whole deciding set, and so cannot shorten the wait. Rules: docs/spec/roster.md.
+roster. An attacker never controls a whole commit quorum, and so cannot shorten the wait. Rules: docs/spec/roster.md.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ ROSTER_TYPE: Final = "application/vnd.keyquorum.roster.v1+json"
 ROSTER_TYPE_2: Final = "application/vnd.keyquorum.roster.v2+json"
 """The type of rosters with independent witnesses. All others keep the first type, which earlier releases can read."""
 ROSTER_TYPE_3: Final = "application/vnd.keyquorum.roster.v3+json"
-"""The type of rosters that name an oldest release. Earlier releases cannot read it, and so cannot take part."""
+"""The type of rosters that name a minimum cluster version. Earlier releases cannot read it, and so cannot take part."""
 RELEASES: Final = ("0.3", "0.4")
 """The values of ``oldest_release``, ascending. From 0.3 on, the ledger decides what is in force."""
 RELEASE: Final = RELEASES[-1]

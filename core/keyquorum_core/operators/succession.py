@@ -2,7 +2,7 @@
 in TUF (§5.3).
 
 So the operators cannot be replaced without their consent, and a new operator must hold its key. If too few operators
-still have their keys, a deciding set of the previous roster's custodians can sign in their place. Then only operators
+still have their keys, a commit quorum of the previous roster's custodians can sign in their place. Then only operators
 and dates may change (:mod:`keyquorum_core.operators.recovery`). A reader that trusts one version can follow the chain
 to any later version, from any source. It also knows all earlier versions, because each roster names the digest of the
 previous one.
@@ -29,7 +29,7 @@ _MAX_ENVELOPE = 2 * MAX_ROSTER
 def open_successor(envelope: bytes, current: Roster) -> Roster:
     """Verifies and returns the roster that follows ``current``. It must have the next version, name the digest of
     ``current``, and be signed by ``operator_threshold`` of its own operators. It must also be signed by
-    ``operator_threshold`` operators of ``current``, or by a deciding set of the custodians of ``current``.
+    ``operator_threshold`` operators of ``current``, or by a commit quorum of the custodians of ``current``.
 
     Ignores the dates, because a roster in the middle of a chain may have expired. Raises :class:`MalformedError`, and
     :class:`RefusedError`: ``ROSTER`` (another cluster, version or predecessor, or custodians signed other changes than
@@ -39,7 +39,7 @@ def open_successor(envelope: bytes, current: Roster) -> Roster:
 
 
 def require_consent(envelope: bytes, current: Roster) -> None:
-    """Checks that the operators' threshold or a deciding set of ``current`` has signed, without parsing the payload.
+    """Checks that the operators' threshold or a commit quorum of ``current`` has signed, without parsing the payload.
 
     Only :func:`open_successor` says whether the roster follows. Raises :class:`MalformedError` and ``SIGNATURE…``."""
     payload_type = peek_type(envelope, "roster", _MAX_ENVELOPE)

@@ -2,7 +2,7 @@
 
 A release needs cosignatures of a quorum that are only minutes old. This alone does not prevent two histories of the
 ledger. With the rule "2 of 3", one corrupt custodian forms a quorum with each of the two honest ones, and could show
-each of them a different history. Therefore a deciding set (:meth:`~keyquorum_core.ledger.log_trust.LogTrust.decides`)
+each of them a different history. Therefore a commit quorum (:meth:`~keyquorum_core.ledger.log_trust.LogTrust.decides`)
 must also have seen this custodian's history, at most ``max_age`` seconds ago.
 
 This module stores one time for each other custodian and each independent witness. The other one has cosigned, at this

@@ -108,7 +108,7 @@ class Witness:
       can be proved.
     - ``clock``: returns unix seconds.
     - ``max_age``: seconds for which a quorum's cosignatures vouch for the log.
-    - ``max_decision_age``: the same for a deciding set (:mod:`keyquorum_custodian.ledger.vouchers`).
+    - ``max_decision_age``: the same for a commit quorum (:mod:`keyquorum_custodian.ledger.vouchers`).
     - ``vouchers``: their class. None for a drill's own log, on which no release depends.
     - ``on_alarm``: called with each new alarm after it is on the disk.
     - ``may_cosign``: raises an error while this custodian must not cosign. Checkpoints are still accepted then.
@@ -211,7 +211,7 @@ class Witness:
 
     @property
     def committed_size(self) -> int:
-        """The number of leaves that a deciding set is known to have cosigned. No fork can replace them."""
+        """The number of leaves that a commit quorum is known to have cosigned. No fork can replace them."""
         return self._vouchers.committed_size(self._last.size) if self._vouchers is not None else 0
 
     @property
@@ -366,7 +366,7 @@ class Witness:
     def require_shown(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
         """Check that the log contains ``leaf_hash``, and that others vouched for the log recently (guarantee G3).
 
-        A quorum must have cosigned it in the last ``max_age`` seconds, and a deciding set in the last
+        A quorum must have cosigned it in the last ``max_age`` seconds, and a commit quorum in the last
         ``max_decision_age`` seconds. Raises ``LEDGER_ORIGIN``, ``LEDGER_FORK``, ``LEDGER_CONFLICT`` (this custodian has
         not accepted the tree), ``LEDGER_PROOF``, ``LEDGER_UNWITNESSED``.
         """

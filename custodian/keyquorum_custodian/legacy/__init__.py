@@ -1,6 +1,6 @@
 """What a custodian needs only for releases 0.1 and 0.2.
 
-- ``protocol``: chooses the next five in a cluster without an oldest release
+- ``protocol``: chooses the next five in a cluster without a minimum cluster version
 - ``ledger``: reads a ledger that has no changes
 - ``trust``: documents, added owners and restores without the ledger's say
 - ``ceremonies``: ceremonies that wait for no decision

@@ -1,4 +1,4 @@
-"""Ceremonies in a cluster without an oldest release (docs/spec/ceremony.md).
+"""Ceremonies in a cluster without a minimum cluster version (docs/spec/ceremony.md).
 
 Its ledger has no changes, so nothing waits for a decision. A complete certificate makes an epoch active, and the
 consents of all custodians erase one.

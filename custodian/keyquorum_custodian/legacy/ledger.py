@@ -1,4 +1,4 @@
-"""The ledger of a cluster without an oldest release. It has no changes, so nothing waits for unread leaves.
+"""The ledger of a cluster without a minimum cluster version. It has no changes, so nothing waits for unread leaves.
 
 Only the runs of grants are counted in it. The voters of the installed roster decide, and a new log needs no comparison.
 """

@@ -1,4 +1,4 @@
-"""Data notices in a cluster without an oldest release (docs/spec/data-notice.md).
+"""Data notices in a cluster without a minimum cluster version (docs/spec/data-notice.md).
 
 The owner sends each notice to every custodian, which answers with a signed receipt.
 """

@@ -1,4 +1,4 @@
-"""Chooses, once at the start, between today's protocol and that of a cluster without an oldest release.
+"""Chooses, once at the start, between today's protocol and that of a cluster without a minimum cluster version.
 
 Only a new roster can change the choice, and the custodian then starts again.
 """

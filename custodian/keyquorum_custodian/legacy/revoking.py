@@ -14,7 +14,7 @@ from keyquorum_custodian.release.revocations import CustodianRevocations
 
 @dataclass(frozen=True, slots=True)
 class Revoking:
-    """Under a roster with an oldest release."""
+    """Under a roster with a minimum cluster version."""
 
     grants: RevokedGrants
     revocations: CustodianRevocations

@@ -1,4 +1,5 @@
-"""What a custodian accepts in a cluster without an oldest release, where no ledger has documents or owners' changes."""
+"""What a custodian accepts in a cluster without a minimum cluster version, where no ledger has documents or owners'
+changes."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from keyquorum_custodian.keystore.store import Keystore
 
 
 def roster_before(keystore: Keystore, roster: Roster) -> Roster | None:
-    """The last roster without an oldest release that leads to ``roster``, if the keystore has it."""
+    """The last roster without a minimum cluster version that leads to ``roster``, if the keystore has it."""
     while roster.cluster_id:
         payload = keystore.roster_payload(roster.previous)
         if payload is None:

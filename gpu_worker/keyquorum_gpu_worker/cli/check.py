@@ -1,4 +1,4 @@
-"""``keyquorum-worker check``: tries what jobs do, in the jail of this machine."""
+"""``keyquorum-worker check``: tries what jobs do, in the sandbox of this machine."""
 
 from __future__ import annotations
 

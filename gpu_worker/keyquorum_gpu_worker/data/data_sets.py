@@ -110,7 +110,7 @@ class JobData:
         return self.limits is not None or bool(self.reviewers)
 
     def require_sandbox(self) -> None:
-        """Raises :class:`RefusedError` (``UNSUPPORTED``) if this worker's jail cannot enforce the grants' limits."""
+        """Raises :class:`RefusedError` (``UNSUPPORTED``) if this worker's sandbox cannot enforce the grants' limits."""
         if not self.restricted:
             return
         layers = self._with.provider.layers

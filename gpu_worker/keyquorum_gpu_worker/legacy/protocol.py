@@ -1,4 +1,4 @@
-"""Chooses between today's protocol and that of a cluster without an oldest release.
+"""Chooses between today's protocol and that of a cluster without a minimum cluster version.
 
 The roster can change while a job or a service runs. So callers choose again for each lease.
 """

@@ -5,7 +5,7 @@
 - ``specification``: chooses a job's user, command, variables and files
 - ``launcher``: the child process that confines itself and becomes the job
 - ``spare``: starts launchers, as copies of one that waits
-- ``early_start``: builds a jail while the worker waits for the job's key
+- ``early_start``: builds a sandbox while the worker waits for the job's key
 - ``fuse``: mounts for data sets that are streamed
 - ``namespaces``: the job's own processes, network and mounts
 - ``own_root``: a root folder with only what the job may see

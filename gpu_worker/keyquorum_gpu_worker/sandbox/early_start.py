@@ -1,8 +1,8 @@
-"""Builds a job's jail around its empty folder, while the worker still waits for the job's key.
+"""Builds a job's sandbox around its empty folder, while the worker still waits for the job's key.
 
 The launcher takes all of its steps, but waits before the job's program. It gets the command and the variables only
-then, because a private manifest has them in its bundle. It is used only if the job needs exactly this jail. Otherwise
-it is ended, and the job gets a new one.
+then, because a private manifest has them in its bundle. It is used only if the job needs exactly this sandbox.
+Otherwise it is ended, and the job gets a new one.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class HeadStart:
 
     def take(self, spec: SandboxSpec) -> spare.Launcher | None:
         """The launcher, if it has this specification. It runs what :meth:`program` sends to its report."""
-        # A jail that was built for other limits or files must not run the job.
+        # A sandbox that was built for other limits or files must not run the job.
         if replace(spec, arguments=(), environment=self._spec.environment) != self._spec:
             self._end_launcher()
         launcher, self._launcher = self._launcher, None

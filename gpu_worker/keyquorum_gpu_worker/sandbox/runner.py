@@ -1,4 +1,4 @@
-"""Runs one job in the jail, collects its output, and ends it if it exceeds a limit or is cancelled."""
+"""Runs one job in the sandbox, collects its output, and ends it if it exceeds a limit or is cancelled."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def run_job(
     """Run a job to its end and end all of its processes. This blocks. A process can run only one job at a time.
 
     ``confined`` gets the protections just before the job starts. ``using`` gets the job's resource usage after every
-    measurement, and ``printed`` each piece of the log that is kept. ``begun`` may have the job's jail already.
+    measurement, and ``printed`` each piece of the log that is kept. ``begun`` may have the job's sandbox already.
 
     Raises :class:`RefusedError`: ``SANDBOX`` if the job could not be confined (it did not run) or could not be ended,
     and ``JOB_FAILED`` if a job without an image or data sets has no such program.
@@ -133,7 +133,7 @@ def run_job(
             log.close()
             launcher.ended()
         seconds = time.monotonic() - watch.started
-    # Only the jail looks for the program. The worker's own search would show the owner which files it has.
+    # Only the sandbox looks for the program. The worker's own search would show the owner which files it has.
     missing = events.refused.startswith("exec:") and NO_PROGRAM in events.refused
     # The search can pass through a data set. An error would show its names without a review.
     if missing and setup.image is None and not setup.mounts:

@@ -1,4 +1,4 @@
-"""Installs a service's wheels with the code that installs a job's, in the jail (docs/spec/service.md)."""
+"""Installs a service's wheels with the code that installs a job's, in the sandbox (docs/spec/service.md)."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class StoreRecord:
     """``tables`` has the rows by the name of their table. Without any, the thing was deleted."""
 
     cluster_id: str
-    """Empty if the roster had no oldest release."""
+    """Empty if the roster had no minimum cluster version."""
     tables: Mapping[str, Sequence[Row]] = field(repr=False)
 
     def encode(self) -> bytes:

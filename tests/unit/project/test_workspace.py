@@ -158,3 +158,12 @@ def test_no_log_call_repeats_a_member_of_its_error():
         and any(each.arg is None and ast.unparse(each.value).endswith(".as_dict()") for each in call.keywords)
     ]
     assert repeated == []
+
+
+def test_no_two_public_classes_share_a_name() -> None:
+    homes: dict[str, list[str]] = {}
+    for package in set(PACKAGES) - {"protos"}:
+        for path in (ROOT / package).rglob("*.py"):
+            for name in re.findall(r"(?m)^class ([A-Z]\w*)", path.read_text()):
+                homes.setdefault(name, []).append(str(path.relative_to(ROOT)))
+    assert {name: paths for name, paths in homes.items() if len(paths) > 1} == {}

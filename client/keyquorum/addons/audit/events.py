@@ -17,7 +17,7 @@ class EventKind(StrEnum):
     ROLLBACK = "rollback"  # the log is smaller than before
     NO_QUORUM = "no-quorum"  # the latest checkpoint lacks the cosignatures of a quorum
     STALLED = "stalled"  # no quorum has cosigned for longer than allowed
-    UNDECIDED = "undecided"  # no deciding set has cosigned for longer than allowed: there may be another history
+    UNDECIDED = "undecided"  # no commit quorum has cosigned for longer than allowed: there may be another history
     REFUSED = "refused"  # any other check has failed
     UNREACHABLE = "unreachable"  # the log could not be checked
 

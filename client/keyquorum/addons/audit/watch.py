@@ -50,8 +50,8 @@ class Watching:
     """The settings of a monitor. Times are in seconds; 0 is no limit.
 
     The monitor reports releases of the keys in ``keys``. It raises an alarm if no quorum has cosigned for ``max_age``,
-    or no deciding set for ``max_decision_age``. For ``patience``, the log may serve a new checkpoint without a quorum's
-    cosignatures, or an older checkpoint than before.
+    or no commit quorum for ``max_decision_age``. For ``patience``, the log may serve a new checkpoint without a
+    quorum's cosignatures, or an older checkpoint than before.
     """
 
     keys: Set[str] = frozenset()

@@ -249,7 +249,8 @@ class Completion:
         try:
             status = as_operator(self._inbox.profile, status_now)
         except RefusedError as error:
-            # Until it restarts with the first roster that has an oldest release, a coordinator asks for no statements.
+            # Until it restarts with the first roster that has a minimum cluster version, a coordinator asks for no
+            # statements.
             if error.reason is Reason.ROSTER and newest.roster.cluster_id == newest.digest:
                 return error.message
             raise

@@ -73,7 +73,8 @@ def plan(
         )
     drafts = [Document.peek(sign_roster(roster, ()))]
     needed = _needed(drafts, view, now)
-    # The first roster with an oldest release is itself the id. So this is the id of the roster that will be in force.
+    # The first roster with a minimum cluster version is itself the id. So this is the id of the roster that will be in
+    # force.
     cluster_id = (needed[0] if needed else register.chain[-1]).roster.cluster_id
     described = _bodies(declared, requests, view, history, file.parent, again=again)
     bodies = [(kind, body, now + _YEAR) for kind, body in described]

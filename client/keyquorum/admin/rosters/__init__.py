@@ -3,7 +3,7 @@
 - ``certificates``: new TLS certificates for the next roster
 - ``commands``: the commands
 - ``editing``: makes rosters, changes them and signs them
-- ``minimum_version``: the oldest release that a roster permits
+- ``minimum_version``: the minimum cluster version that a roster permits
 - ``rekeying``: replaces a custodian's keys
 - ``review``: finds a roster's previous version, and the signatures that it lacks
 """

@@ -1,4 +1,4 @@
-"""The oldest release that a roster permits, and the nodes that raising it would lock out."""
+"""The minimum cluster version that a roster permits, and the nodes that raising it would lock out."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 It is for people and alarms. Custodians sign their health, epochs and verdicts for each status. Latencies, workers,
 ceremonies, drills and the reason why a custodian is silent are only what the coordinator reports. With a roster that
-names no oldest release, custodians sign nothing, and only the certificates are verified.
+names no minimum cluster version, custodians sign nothing, and only the certificates are verified.
 """
 
 from __future__ import annotations

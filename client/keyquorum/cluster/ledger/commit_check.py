@@ -1,6 +1,6 @@
-"""Checks that a verified log has no other history: a deciding set must have cosigned this one.
+"""Checks that a verified log has no other history: a commit quorum must have cosigned this one.
 
-A quorum's cosignatures show that a log is current. A deciding set
+A quorum's cosignatures show that a log is current. A commit quorum
 (:meth:`~keyquorum_core.ledger.log_trust.LogTrust.decides`) is larger than a quorum, and its members may not all be
 reachable at the same time. So the log also serves the newest checkpoint that each custodian and witness cosigned, as
 ``cosigned/<name>``. A consistency proof from the log's tiles shows that this checkpoint belongs to the same history.
@@ -38,9 +38,9 @@ RECENT: Final = 3600 + 300
 
 @dataclass(frozen=True, slots=True)
 class CommitStatus:
-    """When a deciding set last cosigned the log's history. Times are unix seconds.
+    """When a commit quorum last cosigned the log's history. Times are unix seconds.
 
-    ``decided_at`` is 0 if no deciding set is known to have cosigned it. ``times`` says when each custodian and witness
+    ``decided_at`` is 0 if no commit quorum is known to have cosigned it. ``times`` says when each custodian and witness
     last cosigned, as far as is known. ``notes`` has the additional checkpoints that prove this, by name, except
     those of a longer log. ``ahead`` is the longest of those.
     """
@@ -71,7 +71,7 @@ async def look_for_decision(
     ahead: SignedCheckpoint | None = None,
     on_conflict: Callable[[list[SignedCheckpoint]], None] = lambda _: None,
 ) -> CommitStatus:
-    """Find out when a deciding set last cosigned the history of ``latest``, which the caller has verified.
+    """Find out when a commit quorum last cosigned the history of ``latest``, which the caller has verified.
 
     Other checkpoints are read only if ``latest`` and the times in ``known`` (from an earlier call) show no decision
     within the last ``max_age`` seconds. They can be of a longer log. A caller that must miss no leaf gives ``leaves``,

@@ -83,7 +83,7 @@ class VerifiedOutcome:
     """A verified release of the job's key to a worker, and the worker's result statement.
 
     ``custodians`` are those with a valid receipt, sorted. ``doubts`` gives the reason for each invalid receipt.
-    ``proof`` shows that the ledger's checkpoint ``logged`` contains the leaf. ``decided`` says whether a deciding set
+    ``proof`` shows that the ledger's checkpoint ``logged`` contains the leaf. ``decided`` says whether a commit quorum
     cosigned this checkpoint, which rules out another history of the ledger.
     """
 

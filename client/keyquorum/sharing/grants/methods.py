@@ -248,7 +248,7 @@ class GrantMethods:
 
     async def for_grants(self, folder: JobFolder, settings: JobSettings) -> JobSettings:
         """Add the options that a complete code digest covers, if a grant has one. Other jobs still run on old nodes.
-        With an oldest release, also rule out each review that no grant asks for now.
+        With a minimum cluster version, also rule out each review that no grant asks for now.
 
         If the coordinator hides a grant, custodians or the worker refuse the job.
         """

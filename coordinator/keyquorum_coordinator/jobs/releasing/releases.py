@@ -82,7 +82,7 @@ class ReceiptRecord:
     window: int
     sealed_sha256: bytes
     signature: bytes
-    """That of the answer key, 64 bytes. Under the oldest release 0.4, those of the identity follow it."""
+    """That of the answer key, 64 bytes. Under the minimum cluster version 0.4, those of the identity follow it."""
     window_statement: bytes
 
 

@@ -1,6 +1,6 @@
 """The newest cosignature of each custodian and each independent witness, even if it can't be reached now.
 
-A quorum's cosignatures show that the log is current. A deciding set is larger
+A quorum's cosignatures show that the log is current. A commit quorum is larger
 (:meth:`~keyquorum_core.ledger.log_trust.LogTrust.decides`). It shows that no one sees a different history, and its
 cosignatures are valid for a day. So this module collects them one by one, each with its checkpoint, for custodians and
 auditors. They are written to the database about once a minute, so that they survive a restart of the coordinator.

@@ -10,7 +10,7 @@ from there.
 Cosigning is independent of releases. Custodians are asked to cosign the newest checkpoint shortly after new leaves, and
 regularly without them. When a quorum has cosigned it, the checkpoint is stored with the cosignatures, shown to readers
 and sent to the custodians. They only release keys while such a checkpoint is recent. They also get the newest
-cosignatures of other custodians and independent witnesses, because a deciding set needs more than a quorum
+cosignatures of other custodians and independent witnesses, because a commit quorum needs more than a quorum
 (:mod:`~keyquorum_coordinator.ledger.witnessing.cosignatures`).
 """
 

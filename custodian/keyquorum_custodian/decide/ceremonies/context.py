@@ -180,7 +180,8 @@ class CeremonyFacts:
         topic = key_topic(key_id)
         return topic.read(self.sources.views().newest.committed(topic)).last
 
-    # -- a cluster without an oldest release has other answers to these (``legacy.ceremonies``) ------------------------
+    # -- a cluster without a minimum cluster version has other answers to these (``legacy.ceremonies``)
+    # ------------------------
 
     def check_terms(self, plan: CeremonyPlan) -> None:
         """Raises an error for a plan whose certificate some nodes could not read."""

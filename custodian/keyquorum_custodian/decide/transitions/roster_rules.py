@@ -4,6 +4,7 @@ Two commit quorums of one roster share an honest custodian, but commit quorums o
 is committed only when its predecessor's voters can no longer commit a rival history. Cosignatures usually show that.
 Where they cannot, the custodian's admin confirms that the departed custodians have stopped:
 :func:`why_admin_must_approve` has all such cases but one, which is the gap that :func:`rule_6_old_voters` reports.
+Whether the admin *installs* a roster is a separate question, which ``transitions/rosters.py`` asks.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ another worker gets the job."""
 
 
 def head_start_for(around: Surroundings, manifest: Manifest) -> HeadStart | None:
-    """Begin to build the job's jail, if it depends on nothing that is encrypted."""
+    """Begin to build the job's sandbox, if it depends on nothing that is encrypted."""
     options = manifest.options
     if manifest.software_id or options.data or "secrets" in manifest.needs or options.egress or options.nodes > 1:
         return None

@@ -1,9 +1,9 @@
 """Gives a job what its manifest's options ask for: variables, secrets, packages, an image, egress.
 
 - ``provider``: what this worker can provide, and the environment of one job
-- ``checks``: proves in the jail what this worker can provide
+- ``checks``: proves in the sandbox what this worker can provide
 - ``probes``: the program that tries it
-- ``software``: installs packages and images in the jail
+- ``software``: installs packages and images in the sandbox
 - ``software_cache``: keeps them for the next job
 - ``install_wheels``: the program that makes a virtual environment
 - ``unpack_layers``: the program that unpacks an image

@@ -1,6 +1,6 @@
-"""Proves in the real jail what this machine can offer to jobs. The functions block, and each runs jobs of its own.
+"""Proves in the real sandbox what this machine can offer to jobs. The functions block, and each runs jobs of its own.
 
-:func:`check_sandbox` needs two jails. :func:`check_installers` takes seconds, so a pool's child and a trial run
+:func:`check_sandbox` needs two sandboxes. :func:`check_installers` takes seconds, so a pool's child and a trial run
 do without it.
 """
 
@@ -83,7 +83,7 @@ def check_sandbox(scratch: Path) -> tuple[dict[str, object], list[ProbeOutcome]]
         protection, free_mib = folder.protection, folder.free_bytes() >> 20
         _write(folder.path / "data" / "file", b"data")
         mounts, egress = {_DATA: folder.path / "data"}, {"check.invalid:443": _greet}
-        # The jail refuses to start with something that it cannot provide.
+        # The sandbox refuses to start with something that it cannot provide.
         for setup in (Setup(mounts=mounts, egress=egress), Setup(mounts=mounts), Setup()):
             try:
                 run = _run_probes(names, folder, user, _SMALL, setup)

@@ -3,7 +3,7 @@
 ``nvidia-ctk cdi generate`` writes that file. Its hooks are not run, because they would work on the owner's image with
 the worker's privileges. They only make links and update the loader's cache. Instead, each library is mounted with all
 its names in :data:`LIBRARIES`, where CUDA images look for it. Sockets of the driver's daemons are left out, and the
-jail chooses the devices. For the hook ``enable-cuda-compat``, the worker only lists one folder of the image.
+sandbox chooses the devices. For the hook ``enable-cuda-compat``, the worker only lists one folder of the image.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Makes a virtual environment with a job's wheels in the working directory. Argument: the folder with the wheels.
 
-This program runs in the jail and imports only the standard library. The worker's own packages stay visible behind the
-job's, so that a job need not bring large libraries that the worker has.
+This program runs in the sandbox and imports only the standard library. The worker's own packages stay visible behind
+the job's, so that a job need not bring large libraries that the worker has.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tries what jobs do. It prints ``NAME ok`` or ``NAME CAUSE`` for each probe.
 
-Arguments: the path of a data set, then the names of the probes. This program runs in the jail and imports only the
+Arguments: the path of a data set, then the names of the probes. This program runs in the sandbox and imports only the
 standard library.
 """
 

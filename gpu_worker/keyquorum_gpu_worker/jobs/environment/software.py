@@ -1,7 +1,7 @@
 """Installs a job's wheels or image.
 
 Wheels and layers come from the job's owner, so the worker's own process never parses them. A small program does that in
-the jail, without the job's files, secrets or egress. The job sees the result read-only.
+the sandbox, without the job's files, secrets or egress. The job sees the result read-only.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Unpacks an image into the working directory (OCI image specification, layer.md).
 
-Arguments: the folder with the layers, then the digest of each uncompressed layer. This program runs in the jail and
+Arguments: the folder with the layers, then the digest of each uncompressed layer. This program runs in the sandbox and
 imports only the standard library, or its backport of zstd. It follows links as if the working directory were the root.
 It drops devices, FIFOs, owners, extended attributes and set-user-id bits. Its memory does not grow with a layer's size.
 """

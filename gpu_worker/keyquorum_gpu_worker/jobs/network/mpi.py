@@ -1,4 +1,5 @@
-"""Lets ``mpirun`` start its processes in the other ranks' jails. This file runs inside the job, with the job's Python.
+"""Lets ``mpirun`` start its processes in the other ranks' sandboxes. This file runs inside the job, with the job's
+Python.
 
 Every rank runs the job's command, and so reaches ``mpirun``, which is ``launch`` of this file. On rank 0, it runs the
 real program. On the others, it starts what rank 0 asks for through ``shell``, which MPI uses in place of ssh. All ranks

@@ -38,7 +38,7 @@ class NetworkPeer:
 class Network:
     """Make it, publish ``public_key`` and ``endpoint``, :meth:`join`, :meth:`wait`, run the job, :meth:`close`.
 
-    All methods block. Do not make it while a jail of this process runs: the jail's end kills all newer children.
+    All methods block. Do not make it while a sandbox of this process runs: the sandbox's end kills all newer children.
     """
 
     def __init__(self, settings: NetworkSettings, rank: int, nodes: int) -> None:

@@ -181,7 +181,7 @@ def warn_of_lost_holders(before: Roster, after: Roster) -> None:
 
 
 def warn_of_older_nodes(before: Roster, after: Roster, profile: Path | None) -> None:
-    """If ``after`` raises the oldest release, names the nodes that it would lock out.
+    """If ``after`` raises the minimum cluster version, names the nodes that it would lock out.
 
     This is only a warning. The coordinator reports the versions, and must not be able to prevent the change.
     """

@@ -54,7 +54,7 @@ def calendar(
 
 
 def _of_owner(client: Client) -> Iterator[CalendarEntry]:
-    """With a roster that names no oldest release, the status has no grants and services."""
+    """With a roster that names no minimum cluster version, the status has no grants and services."""
     for record in client.grants():
         if record.state in ("active", "pending"):
             what = f"grant {record.id} of {record.owner}/{record.name} to {record.grant.to}"
