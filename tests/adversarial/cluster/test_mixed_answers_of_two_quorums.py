@@ -2,7 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -39,7 +38,6 @@ def accepting_routes(quorums, keys, header):
         quorums.is_stale = lambda *_: asked.append(1) or first < len(asked) <= end
         quorums.liar.names = quorums.committee.ids[1:]
         session = quorums.session(keys, header)
-        session.connection("owner").sealing = SimpleNamespace(FindData=None)
         try:
             asyncio.run(find_data(session, "hospital/scans"))
         except KeyquorumError:

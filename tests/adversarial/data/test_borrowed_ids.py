@@ -29,7 +29,6 @@ from keyquorum_core.job.artifact import encrypt_stream
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
 from keyquorum_core.job.data_notice import REGISTER, recipient_file, slots_file
 from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
-from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.rights.sessions import session_of
 from tests.support.samples.data_files import data_key
 from tests.support.scenes.changes import enter, owners_change
@@ -48,16 +47,15 @@ class Owner:
 
     def __init__(self, folder):
         self.scene, self.folder = Scene(folder / "cluster"), folder
-        session = self.session = session_of(self.scene, self.scene.hospital, self.scene.header)
-        session.profile.cluster, session.certified = "demo", AsyncMock()
-        session.profile.state_dir = folder / "state"
-        session.profile.principal = lambda role: self.scene.hospital
-        session.other_id, session.connection("owner").unary = {}, self._list
+        self.session = session_of(self.scene, self.scene.hospital, self.scene.header)
+        self.session.certified = AsyncMock()  # these custodians have no second epoch
+        self.session.change_profile(state_dir=folder / "state")
+        self.session.direct.answers["DataNotices/List"] = self._list
 
-    async def _list(self, method, request, patient):
+    async def _list(self, request):
         self.scene.passes(1)
         request.owner = "hospital"
-        return as_unverified(await DataNoticeStoreService(self.scene.node).List(request, None))
+        return await DataNoticeStoreService(self.scene.node).List(request, None)
 
     def registered(self, epoch=1):
         self.scene.passes(1)
@@ -169,7 +167,7 @@ async def test_an_id_of_release_2_ends_only_if_no_one_else_can_have_written_it(o
         owner.becomes_a_team()
     elif shared_by == "a transfer":
         owner.scene.transfer()
-        owner.session.unlocked.return_value = owner.scene.heir
+        owner.session.keys = owner.scene.heir
     path = owner.written_with(OF_RELEASE_2, monkeypatch)
     assert (OF_RELEASE_2 in await owner.ending(path)) == (shared_by == "no one")
     moved = await owner.rewrap(path)
@@ -177,7 +175,7 @@ async def test_an_id_of_release_2_ends_only_if_no_one_else_can_have_written_it(o
     assert owner.registered(2) == {OF_RELEASE_2 if shared_by == "no one" else moved.content_id}
     assert await encryption.ids_of(owner.session, path, ending=False) == {("key-1", 2): [*owner.registered(2)]}
     if shared_by == "no one":
-        owner.session.profile.state_dir = owner.folder / "another machine"
+        owner.session.change_profile(state_dir=owner.folder / "another machine")
         await owner.deregister(2, OF_RELEASE_2)
         assert owner.registered(2) == set()
     else:
@@ -202,7 +200,7 @@ async def test_the_id_in_a_header_is_refused_where_it_cannot_end_the_registratio
     if where == "in a team":
         owner.becomes_a_team()
     else:
-        owner.session.profile.state_dir = owner.folder / where
+        owner.session.change_profile(state_dir=owner.folder / where)
     assert await refusal(owner.deregister(1, made.file_id, OF_RELEASE_2)) is Reason.UNSUPPORTED
     assert owner.registered() == {made.content_id}
     await owner.deregister(1, made.content_id)
@@ -242,7 +240,7 @@ async def test_an_id_that_another_machine_has_replaced_gets_a_warning(owner, mon
     await owner.register(OF_RELEASE_2)
     owner.becomes_a_team()
     moved = await owner.rewrap(owner.written_with(OF_RELEASE_2, monkeypatch))
-    owner.session.profile.state_dir = owner.folder / "another machine"
+    owner.session.change_profile(state_dir=owner.folder / "another machine")
     await owner.deregister(2, OF_RELEASE_2)
     assert f"nothing was registered under key key-1 epoch 2 as {OF_RELEASE_2}." in caplog.text
     assert owner.registered(2) == {moved.content_id}

@@ -7,10 +7,8 @@ import pytest
 
 from keyquorum.data import name_resolution, storage_methods
 from keyquorum.data.ledger_changes import DataSetChanges
-from keyquorum.data.store import Store
 from keyquorum_core.errors import Reason
-from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from keyquorum_runtime.rpc.unverified import as_unverified
+from keyquorum_protos.v1.data_store_pb2 import ListDataSetsResponse
 from tests.support.ceremonies import refused
 from tests.support.keys.held_requests import delay
 from tests.support.logs.reads_in_a_fork import witnessed
@@ -44,13 +42,11 @@ def test_a_list_warns_of_an_inherited_name_that_cannot_be_used(local, monkeypatc
         asyncio.run(listing_of(local, heir).remove_earlier(old))
     local.transfer(heir=heir, by_operators=True)
 
-    async def entries(store):
-        yield await store.get("scans")
-
-    monkeypatch.setattr(Store, "entries", entries)
     monkeypatch.setattr(storage_methods, "warn_of_other_values", AsyncMock())
     session = session_of(local, heir, old)
-    session.connection("owner").unary.return_value = as_unverified(StoredDataSet(header=old.encoded, complete=True))
+    session.direct.answers["DataStore/List"] = ListDataSetsResponse(
+        data_sets=[{"header": old.encoded, "complete": True}]
+    )
     assert len(asyncio.run(storage_methods.StorageMethods(session).data_sets())) == 1
     assert ("were not passed on: scans" in caplog.text) == is_disputed
     assert by_name(local, heir, old) == (Reason.DIGEST if is_disputed else "ok")

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 
 import keyquorum.cli
-from keyquorum.cluster.session import Session
 from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -64,12 +63,12 @@ def test_a_plans_policy_can_be_analyzed_after_a_removal(scene, tmp_path):
 
 def test_a_client_forgets_the_transfers_that_an_earlier_roster_has_stated(local):
     local.transfer()
-    profile = SimpleNamespace(roster=local.committee.roster, follow_file=lambda: None)
-    session, changes = Session(profile), session_of(local, local.heir, local.recoverable).changes("owner")
+    session = session_of(local, local.heir, local.recoverable)
+    changes = session.changes("owner")
 
     async def delayed(topics, contents=False):
-        reading = await changes.read(topics, contents)
-        profile.roster = replace(profile.roster)  # another process pins a roster meanwhile
+        reading = await changes.read(topics, contents=contents)
+        session.change_profile(roster=replace(session.profile.roster))  # another process pins a roster meanwhile
         return reading
 
     assert asyncio.run(DataSetChanges(session, SimpleNamespace(read=delayed), local.heir)._inherited())

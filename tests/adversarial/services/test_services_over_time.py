@@ -31,7 +31,7 @@ def test_a_second_inheritance_brings_back_no_service_that_the_heir_has_ended(sce
     scene.transfer()
     scene.transfer(scene.admit("alice"), name="alice")
     session = session_of(scene, replace(scene.bob, name=owner), scene.header)
-    session.profile.principal = lambda _: SimpleNamespace(name=owner, actor="bob")
+    session.change_profile(owner=replace(session.profile.owner, actor="bob"))
     listing = asyncio.run(ServiceListing.of(session))
     new = SimpleNamespace(service=SimpleNamespace(name=name), issued_at=START, not_after=2**32)
     asyncio.run(listing.service(new, "ab" * 16))

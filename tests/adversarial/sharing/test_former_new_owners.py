@@ -31,9 +31,11 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_gpu_worker.services.lease_confirmation import require_standing
+from keyquorum_protos.v1.sealing_pb2 import AddGrantResponse
 from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support.bed.clock import START
+from tests.support.ceremonies import refused
 from tests.support.rights.sessions import session_of
 from tests.support.rights.transfers import (
     adds_grant,
@@ -314,8 +316,7 @@ def test_an_heirs_approval_names_the_grant_that_it_has_listed(scene, monkeypatch
     review.request = Mock(id="ab" * 16, sender="alice", sender_identity=alice, issued_at=START)
     review.terms = Mock(not_after=START + 9999, outputs={}, runs=1, review_outputs=False)
     session = session_of(scene, scene.heir, header)
-    session.connection("owner").sealing = Mock()
-    session.still_trusts = AsyncMock(return_value=True)
+    session.direct.answers["Sealing/AddGrant"] = AddGrantResponse()
     methods = ReviewMethods(session)
     monkeypatch.setattr(methods, "grant_review", AsyncMock(return_value=review))
     monkeypatch.setattr(methods, "_decide", AsyncMock())
@@ -377,10 +378,15 @@ def test_a_recovery_brings_back_no_grant_that_the_new_identity_has_revoked(scene
     """The hospital has lost its passphrase, and has joined again. Bob never has its name."""
     revoked, kept = (adds_grant(scene, scene.hospital, scene.hospital) for _ in range(2))
     again = scene.admit("hospital")
-    for keys, grant in ((again, revoked), (scene.heir, kept)):
+
+    def revoke(keys, grant):
         listing = asyncio.run(ServiceListing.of(session_of(scene, keys, scene.header)))
         with revocation_report() as report:
             asyncio.run(listing.end(report, [Grant.peek(grant).id], "the grant"))
+
+    revoke(again, revoked)
+    # The change enters the ledger, and only then does the client report that Bob is not the hospital.
+    refused(Reason.UNKNOWN_OWNER, revoke, scene.heir, kept)
     scene.transfer(heir=again, by_operators=True)
     assert [scene.uses(each, scene.recoverable) for each in (revoked, kept)] == [Reason.REVOKED, "ok"]
 

@@ -4,7 +4,6 @@ import asyncio
 from dataclasses import replace
 from itertools import product
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -20,6 +19,7 @@ from keyquorum_custodian.decide.permits import Data
 from keyquorum_gpu_worker.data.data_sets import JobData
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
+from tests.support.bed.scripted_client import ScriptedConnection, in_turn
 from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.former_members import everywhere, forge
@@ -68,8 +68,9 @@ def test_no_renewal_changes_the_limits(local):
     reviewed = replace(limited, review_outputs=local.bob.recipient.public)
     grants = b"", given.grant, reviewed.sign(local.bob.identity)
     for pair in product(grants, repeat=2):
-        answers = [pb.GetJobDataResponse(data=[{"header": given.header, "grant": each}]) for each in pair]
-        data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(side_effect=answers))))
+        answers = (pb.GetJobDataResponse(data=[{"header": given.header, "grant": grant}]) for grant in pair)
+        link = ScriptedConnection(local.committee, {"Sealing/GetJobData": in_turn(*answers)})
+        data = JobData(SimpleNamespace(link=link))
         if pair[0]:
             asyncio.run(data.parts(documents))
         if pair[0] != pair[1] or not pair[0]:

@@ -1,15 +1,13 @@
 """An owner loses its key and joins again. No later transfer brings back what the new identity has ended (G9)."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum.data.ledger_changes import revocation_report
 from keyquorum.data.storage_methods import StorageMethods
-from keyquorum.data.store import Store
 from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -25,9 +23,8 @@ pytestmark = pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("to_bob", [False, True])
 @pytest.mark.parametrize("command", ["push", "remove by digest", "push another name"])
-def test_a_recovery_brings_back_no_grant_of_a_removed_or_replaced_data_set(scene, monkeypatch, command, to_bob):
+def test_a_recovery_brings_back_no_grant_of_a_removed_or_replaced_data_set(scene, command, to_bob):
     """The coordinator keeps the data set."""
-    monkeypatch.setattr(Store, "remove", AsyncMock())
     header, grant = scene.recoverable, adds_grant(scene, scene.hospital, scene.hospital)
     again = scene.admit("hospital")
     if command == "remove by digest":
@@ -167,7 +164,6 @@ def test_the_removal_of_an_older_version_gives_no_name_back(scene):
 
 def test_a_removal_that_is_delayed_over_a_recovery_takes_the_name_and_the_grants(scene, monkeypatch):
     """The removal goes on to release the epoch, with a later number than the push has."""
-    monkeypatch.setattr(Store, "remove", AsyncMock())
     again, header, grants = scene.admit("hospital"), scene.recoverable, []
 
     async def inherit_and_push(*_, **__):
@@ -231,7 +227,9 @@ def test_a_later_custodian_finds_the_same_rivals(scene, name, then):
 def test_a_giver_that_never_had_the_name_is_no_rival(scene, name):
     grant, eve = adds_grant(scene, scene.hospital, scene.hospital), scene.admit("eve")
     pushes(scene, replace(eve, name=name), "scans")
-    asyncio.run(listing_of(scene, replace(eve, name=name)).remove_earlier(scene.recoverable))
+    # The change enters the ledger, and only then does the client report that Eve is not the hospital.
+    with pytest.raises(RefusedError, match="another identity as hospital") if name == "hospital" else nullcontext():
+        asyncio.run(listing_of(scene, replace(eve, name=name)).remove_earlier(scene.recoverable))
     scene.transfer()
     scene.transfer(eve, name="eve")
     assert (scene.uses(grant, scene.recoverable), by_name(scene, scene.heir, scene.recoverable)) == ("ok", "ok")

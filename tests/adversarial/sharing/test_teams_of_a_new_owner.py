@@ -3,7 +3,6 @@
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -25,6 +24,7 @@ from keyquorum_protos.v1 import sealing_pb2 as pb
 from tests.support import policies
 from tests.support.bed.clock import START
 from tests.support.bed.cluster import connect, fails, running_cluster, scene
+from tests.support.bed.scripted_client import ScriptedConnection
 from tests.support.ceremonies import refused
 from tests.support.keys.earlier_quorums import bobs_profile, with_bob
 from tests.support.keys.former_members import everywhere, forge
@@ -40,7 +40,7 @@ pytestmark = pytest.mark.slow
 def test_a_worker_enforces_a_grant_between_an_heirs_names(local):
     job, given = granted_job(local, outputs={"mean": 8}, review_outputs=local.bob.recipient.public)
     supplied = pb.GetJobDataResponse(data=[{"header": given.header, "grant": given.grant}])
-    data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=supplied))))
+    data = JobData(SimpleNamespace(link=ScriptedConnection(local.committee, {"Sealing/GetJobData": supplied})))
     asyncio.run(data.parts(SimpleNamespace(manifest=job, job_id="a" * 26)))
     assert (data.granted, data.limits, [each.name for each in data.reviewers]) == (True, {"mean": 8}, ["bob"])
 

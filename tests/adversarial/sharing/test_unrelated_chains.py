@@ -173,7 +173,7 @@ def epochs_of(scene, keys, monkeypatch):
     ]
     monkeypatch.setattr("keyquorum.secrets.epochs.all_epochs", AsyncMock(return_value=records))
     session = session_of(scene, keys, scene.header)
-    session.certified, session.profile.cluster = AsyncMock(), "demo"
+    session.certified = AsyncMock()
     return SecretEpochs(session, SimpleNamespace(owner="dora", key_id="key-3", name="secrets"), keys.identity.public)
 
 

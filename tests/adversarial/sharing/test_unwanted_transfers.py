@@ -2,7 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -53,8 +52,7 @@ async def test_a_retired_key_cannot_seal_data_under_the_name_of_its_heir(scene):
 
 
 @pytest.mark.parametrize("sealer", ["eve", "coordinator"])
-async def test_a_removal_by_name_does_not_succeed_with_an_invented_earlier_identity(scene, monkeypatch, sealer):
-    monkeypatch.setattr(Store, "remove", AsyncMock())
+async def test_a_removal_by_name_does_not_succeed_with_an_invented_earlier_identity(scene, sealer):
     identity = scene.eve.identity if sealer == "eve" else Identity.generate()
     forged = scene.sealed(replace(scene.hospital, identity=identity))
     methods = StorageMethods(session_of(scene, scene.hospital, forged))
@@ -64,16 +62,14 @@ async def test_a_removal_by_name_does_not_succeed_with_an_invented_earlier_ident
     assert (await methods.data_remove(forged.digest, force=True)).earlier_identity == identity.public.fingerprint
 
 
-async def test_a_name_does_not_pass_as_the_digest_of_another_data_set(scene, monkeypatch):
-    monkeypatch.setattr(Store, "remove", AsyncMock())
-    monkeypatch.setattr("keyquorum.data.store.grant_to_decrypt", AsyncMock())
+async def test_a_name_does_not_pass_as_the_digest_of_another_data_set(scene):
     digest = scene.header.digest
     decoy = scene.sealed(scene.eve, name=digest)
     session = session_of(scene, replace(scene.hospital, name="eve"), decoy)
-    session.connection("owner").sealing = Mock()
+    as_grantee = session_of(scene, scene.hospital, decoy)
     for attempt in (
         lambda: Store(session).get(digest),
-        lambda: Store(session)._granted("eve", digest),
+        lambda: Store(as_grantee).meant(f"eve/{digest}"),
         lambda: StorageMethods(session).data_remove(digest, force=True),
     ):
         with pytest.raises(RefusedError) as caught:
@@ -94,8 +90,7 @@ async def test_a_name_does_not_pass_as_the_beginning_of_a_digest(scene):
     assert (await store.get(f"sha256:{scene.header.digest}")).header == scene.header
 
 
-def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_path, monkeypatch):
-    monkeypatch.setattr(Store, "remove", AsyncMock())
+def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_path):
     scene = Scene(tmp_path / "cluster")
     try:
         grant = scene.listed()
@@ -108,9 +103,8 @@ def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_p
         scene.committee.close()
 
 
-def test_an_heirs_push_takes_the_name_from_the_inherited_data_set(tmp_path, monkeypatch):
+def test_an_heirs_push_takes_the_name_from_the_inherited_data_set(tmp_path):
     """An honest coordinator would refuse the push. This one takes it, and later sends the inherited data set."""
-    monkeypatch.setattr("keyquorum.data.storage_methods.rewrap_header", AsyncMock(side_effect=AssertionError))
     scene = Scene(tmp_path / "cluster")
     try:
         grant = scene.listed()
@@ -126,11 +120,9 @@ def test_an_heirs_push_takes_the_name_from_the_inherited_data_set(tmp_path, monk
         scene.committee.close()
 
 
-async def test_a_rewrap_by_name_does_not_move_a_data_set_that_had_the_name_earlier(scene, monkeypatch):
+async def test_a_rewrap_by_name_does_not_move_a_data_set_that_had_the_name_earlier(scene):
     """The owner would believe that its data has left a stolen epoch, and the removed data would outlast an erasure."""
-    monkeypatch.setattr("keyquorum.data.storage_methods.rewrap_header", AsyncMock(side_effect=AssertionError))
     earlier, present = scene.sealed(name="notes"), scene.sealed(name="notes", classification="public")
-    monkeypatch.setattr("keyquorum.data.store.track", AsyncMock())
     for each in (earlier, present):
         await Store(session_of(scene, scene.hospital, each)).complete(each)
     with pytest.raises(RefusedError) as caught:

@@ -2,7 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -42,7 +41,7 @@ def use_after_catching_up(local, grant):
     return local.uses(grant, local.recoverable)
 
 
-def test_a_removal_by_digest_covers_the_transfer(local, monkeypatch):
+def test_a_removal_by_digest_covers_the_transfer(local):
     """Only the questions that need a decided change reach the present quorum. The store deletes nothing."""
     grant, quorums = hidden_transfer(local)
     session = quorums.session(local.heir, local.recoverable)
@@ -55,7 +54,6 @@ def test_a_removal_by_digest_covers_the_transfer(local, monkeypatch):
         return honest(digest)
 
     changes.after, session.changes = after, lambda _: changes
-    monkeypatch.setattr(Store, "remove", AsyncMock())
     asyncio.run(StorageMethods(session).data_remove(local.recoverable.digest, force=True))
     assert use_after_catching_up(local, grant) is Reason.REVOKED
 

@@ -5,7 +5,6 @@ import hashlib
 import io
 from contextlib import suppress
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -17,7 +16,9 @@ from keyquorum_core.job.manifest import Subject, peek_manifest
 from keyquorum_gpu_worker.data.data_sets import JobData
 from keyquorum_gpu_worker.jobs.plaintext import unpack
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
+from keyquorum_protos.v1.sealing_pb2 import GetJobDataResponse
 from tests.support.bed.cluster import ABOUT, call_newest, connect, fails, running_cluster
+from tests.support.bed.scripted_client import ScriptedConnection
 from tests.support.ceremonies import refused
 from tests.support.rights.owners_changes import Scene
 from tests.support.rights.services import TERMS, folder, owners
@@ -32,7 +33,8 @@ HOOK = b"#!/bin/sh\n"
 @pytest.fixture
 def running(tmp_path):
     """A job, the worker's steps for it, and its code digests. Its bundle has a mode that its manifest lacks."""
-    scene, link = Scene(tmp_path / "cluster"), SimpleNamespace(channel=Mock())
+    scene = Scene(tmp_path / "cluster")
+    link = ScriptedConnection(scene.committee, {})
     job = scene.job(subjects=(Subject("hook", hashlib.sha256(HOOK).hexdigest()),))
     data, bundle = JobData(SimpleNamespace(link=link)), io.BytesIO()
     with EncryptingWriter(bytes(32), bundle, b"") as writer:
@@ -40,7 +42,8 @@ def running(tmp_path):
 
     def lease(grant):
         request = scene.request(grant=grant, job=job)
-        link.unary = AsyncMock(return_value=request)
+        supplied = [{"header": given.header, "grant": given.grant} for given in request.data]
+        link.answers["Sealing/GetJobData"] = GetJobDataResponse(data=supplied)
         asyncio.run(data.parts(SimpleNamespace(job_id="j", manifest=job)))
         assert scene.answers(request, scene.committee.ids).combination(confirmed=False)
 

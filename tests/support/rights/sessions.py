@@ -1,21 +1,17 @@
 """Client sessions that talk to custodians without servers."""
 
 import asyncio
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum.data.store import Store
 from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum.sharing.transfers import TransferMethods
-from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation, LedgerStatements
-from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.statement import Question
-from keyquorum_core.errors import RefusedError
-from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
-from keyquorum_runtime.rpc.unverified import as_unverified
-from tests.support.scenes.changes import ask, enter, signed_statements
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_protos.v1.custodian_pb2 import DataInput
+from keyquorum_protos.v1.data_store_pb2 import RemoveDataSetResponse, StoredDataSet
+from tests.support.bed.direct_client import DirectSession
+from tests.support.bed.scripted_client import ScriptedSession
 from tests.support.scenes.transfers import Scene
 
 
@@ -29,33 +25,16 @@ def scene(tmp_path_factory):
 
 
 def session_of(scene, keys, stored):
-    """The custodians are real, and the coordinator answers each call with the header ``stored``."""
-
-    def content(stated):
-        return {name_of(each).digest: each for each in scene.committee.ledger.contents.values()}[stated.digest]
-
-    async def read(topics, contents=False):
-        return SimpleNamespace(statements=ask(scene.committee, topics), content=content)
-
-    async def asked(topics, changes):
-        return SimpleNamespace(statements=ask(scene.committee, topics, changes))
-
-    async def entered(change, restricts):
-        enter(scene.committee, change)
-        return Confirmation(ChangeOutcome.IN_FORCE, {}, applied=True)
-
-    answer = as_unverified(StoredDataSet(header=stored.encoded))
-    connection = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer), changing=asyncio.Lock())
-    return SimpleNamespace(
-        connection=lambda role: connection,
-        profile=SimpleNamespace(
-            roster=scene.committee.roster, principal=lambda role: SimpleNamespace(name=keys.name, actor="")
-        ),
-        clock=scene.committee.clock,
-        unlocked=AsyncMock(return_value=keys),
-        inherited=set(),
-        changes=lambda role: SimpleNamespace(read=read, ask=asked, enter=entered),
-    )
+    """The coordinator sends the header ``stored`` for every data set. It deletes nothing, and shows no key."""
+    answer = StoredDataSet(header=stored.encoded)
+    answers = {
+        "DataStore/Get": answer,
+        "DataStore/Complete": answer,
+        "DataStore/Remove": RemoveDataSetResponse(),
+        "Sealing/FindData": DataInput(header=stored.encoded),
+        "Keys/Get": RefusedError(Reason.UNKNOWN_KEY, "the coordinator shows no key"),
+    }
+    return ScriptedSession(scene.committee, answers, keys)
 
 
 def listing_of(scene, keys):
@@ -76,20 +55,4 @@ def by_name(scene, keys, sent):
 
 
 def client(committee, names):
-    def reading(question):
-        contents = {name_of(each).digest: each for each in committee.ledger.contents.values()}
-        found = LedgerStatements(committee.roster, question, signed_statements(committee, question, names), {})
-        return SimpleNamespace(statements=found, content=lambda stated: contents[stated.digest])
-
-    async def read(topics, changes=(), contents=False):
-        return reading(Question("0" * 32, tuple(sorted(each.tag for each in topics)), tuple(changes)))
-
-    async def about_owner(name):
-        return reading(Question("0" * 32, owner=name))
-
-    changes = SimpleNamespace(read=read, ask=read, about_owner=about_owner)
-    return TransferMethods(
-        SimpleNamespace(
-            changes=lambda _: changes, profile=SimpleNamespace(roster=committee.roster, operator=None, owner=None)
-        )
-    )
+    return TransferMethods(DirectSession(committee, names=names))
