@@ -6,7 +6,7 @@ import time
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, MagicMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
@@ -32,14 +32,25 @@ from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
 from keyquorum_core.times import utc
-from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
 from tests.support.bed.clock import START
+from tests.support.bed.direct_client import DirectSession
 from tests.support.ceremonies import refused
+from tests.support.logs.fetched_revocations import fetched_from
 from tests.support.logs.revocations import BOB, FIRST, SECOND, coordinator, revoke, revoke_and_lift
 from tests.support.scenes.changes import ask, enter, owners_change, show
 
 __all__ = ["coordinator"]
 pytestmark = pytest.mark.slow
+
+MODEL = services.ServiceRecord("a" * 26, "model", FIRST, "key-1", 1, START + 3600, "active", None, (), "")
+
+
+def revoke_service(coordinator, service, *stored):
+    """Runs the whole method. The coordinator lists the services ``stored``."""
+    session = DirectSession(coordinator.committee, names=coordinator.names)
+    session.changes = lambda *_: coordinator
+    with patch.object(services.ServiceMethods, "_stored", autospec=True, return_value=list(stored)):
+        asyncio.run(services.ServiceMethods(session).service_revoke(service))
 
 
 def test_removing_a_delegate_voids_its_withheld_addition(coordinator):
@@ -103,12 +114,9 @@ def test_a_push_warns_if_only_a_stale_quorum_shows_its_name(coordinator, caplog,
 
 def test_a_revocation_by_id_is_entered_while_a_custodian_is_away(coordinator):
     """An id has the form of a name too, and the withdrawal of that name ends nothing."""
-    stored = SimpleNamespace(id="a" * 26, name="model", state="active", manifest_sha256=FIRST)
-    methods = services.ServiceMethods(Mock())
-    methods._stored_as = AsyncMock(return_value=[stored])
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is in the ledger"):
-        asyncio.run(methods._withdraw(coordinator.listing(), stored.id))
+        revoke_service(coordinator, MODEL.id, MODEL)
     assert coordinator.stated(ended(coordinator.who["identity"], revocation_id(bytes.fromhex(FIRST)))).digest
 
 
@@ -140,10 +148,9 @@ def test_an_update_ends_a_version_that_a_stale_quorum_has_hidden(coordinator):
     assert asyncio.run(coordinator.listing().services("model")) == (new, later)
 
 
-def test_a_stale_quorum_cannot_say_that_a_subject_is_revoked_already(coordinator, monkeypatch):
-    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=revoke_and_lift(coordinator))))
-    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: coordinator)
-    held = asyncio.run(revocations.fetch(connection, coordinator.committee))
+def test_a_stale_quorum_cannot_say_that_a_subject_is_revoked_already(coordinator):
+    held = fetched_from(coordinator, revoke_and_lift(coordinator))
+    assert held.revocations.find("owner", FIRST)
     assert not held.is_confirmed
 
 
@@ -258,10 +265,9 @@ def test_a_lost_part_of_a_revocation_stops_no_other_and_is_reported(coordinator,
             raise UnavailableError(Reason.UNAVAILABLE, "the disk is full")
         return await honest(content, restricts=restricts)
 
-    coordinator.enter, methods = lose_one, services.ServiceMethods(Mock())
-    methods._stored_as = AsyncMock(return_value=[SimpleNamespace(state="revoked", manifest_sha256=FIRST)])
+    coordinator.enter = lose_one
     with pytest.raises(KeyquorumError, match="the disk is full" if fault == "refused" else "not known to be in the"):
-        asyncio.run(methods._withdraw(coordinator.listing(), "model"))
+        revoke_service(coordinator, "model", replace(MODEL, state="revoked"))
     entered = coordinator.committee.ledger.contents.values()
     assert [each in entered for each in sent] == [index != lost for index in range(2)]
 
@@ -300,7 +306,7 @@ def test_a_plan_proves_that_a_kind_has_no_document(coordinator, monkeypatch, cap
 
 
 @pytest.mark.parametrize("is_void", [False, True], ids=["withheld", "void"])
-def test_a_list_that_the_ledger_lacks_adds_nothing_unseen(coordinator, monkeypatch, caplog, is_void):
+def test_a_list_that_the_ledger_lacks_adds_nothing_unseen(coordinator, caplog, is_void):
     """It revokes one owner, and lifts a revocation that only the admins have installed."""
     committee, now = coordinator.committee, int(time.time())
     signers, cluster_id = [committee.operator.identity], committee.roster.cluster_id
@@ -309,9 +315,7 @@ def test_a_list_that_the_ledger_lacks_adds_nothing_unseen(coordinator, monkeypat
     shown = Bulletin(committee.cluster, "revocations", 1, now, now + 3600, body, cluster_id=cluster_id)
     if is_void:
         enter(committee, sign_bulletin(replace(shown, body={"revoked": [], "lifted": []}), signers))
-    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=sign_bulletin(shown, signers))))
-    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: coordinator)
-    held = asyncio.run(revocations.fetch(connection, committee))
+    held = fetched_from(coordinator, sign_bulletin(shown, signers))
     how = {"lift": False, "now": now, "expires_at": now + 3600, "signers": signers, "lineage": held.lineage}
     made = Revocations.read(revocations.successor(held.document, committee.cluster, new, **how)[0])
     # A successor of the withheld list counts only if that one enters first.

@@ -4,12 +4,11 @@ import asyncio
 import json
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
 from keyquorum.addons.console import signing
-from keyquorum.admin.revocations import lists as revocations
 from keyquorum.admin.revocations.commands import revoke
 from keyquorum.cluster.change_outcomes import newest_outcome, not_known
 from keyquorum_core.changes.delegations import in_ledger
@@ -18,8 +17,9 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
 from tests.support.bed.clock import START
+from tests.support.bed.direct_client import DirectSession
+from tests.support.bed.scripted_client import BlockingClient
 from tests.support.logs import revocations as test_nothing_to_change
 from tests.support.logs.revocations import coordinator
 from tests.support.scenes.changes import ask, enter, owners_change
@@ -118,10 +118,9 @@ def revoke_list(coordinator, monkeypatch, capsys):
     """Returns the command's text and its JSON, if the coordinator shows this document."""
 
     def run(document=b""):
-        connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=document)))
-        monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: coordinator)
-        client = Mock(revocations=lambda: asyncio.run(revocations.fetch(connection, coordinator.committee)))
-        monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
+        session = DirectSession(coordinator.committee, names=coordinator.names)
+        session.direct.shown_revocations = document
+        monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: BlockingClient(session))
         revoke.show()
         text = capsys.readouterr().out
         revoke.show(as_json=True)

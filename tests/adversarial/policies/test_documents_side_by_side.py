@@ -1,11 +1,9 @@
 """The operators' documents in force stand beside others: replaced ones, undecided ones, and those of a pilot."""
 
-import asyncio
 import time
-from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -15,9 +13,7 @@ import keyquorum.cli
 from keyquorum.admin.documents import bulletins
 from keyquorum.admin.revocations import lists as revocations
 from keyquorum.admin.revocations.commands import revoke as command
-from keyquorum.admin.revocations.subjects import resolve
-from keyquorum_core.changes.agreement import ChangeOutcome, LedgerStatements
-from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -34,8 +30,8 @@ from keyquorum_custodian.dry_runs.workers import WorkerCandidates
 from keyquorum_custodian.server.calls.subjects import subjects as stated_subjects
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1.coordinator_pb2 import FindSubjectResponse
-from keyquorum_runtime.rpc.unverified import as_unverified
 from tests.support import board
+from tests.support.bed.scripted_client import BlockingClient, ScriptedSession
 from tests.support.boards import founded as hidden
 from tests.support.boards.founded import founded, scene
 from tests.support.ceremonies import refused
@@ -318,12 +314,11 @@ def revoke(cluster, monkeypatch):
         body["revoked"] += [Revocation(target, each, "broken into", 1).as_json() for each in subjects]
         return cluster.change("revocations", body)
 
-    def run(target, text, asked=None, listed=(), **options):
-        question = Question("0" * 32, (), (), "", subject=f"{target} {text}")
-        stated = LedgerStatements(committee.roster, question, changes.signed_statements(committee, question, asked), {})
-        session = Mock(changes=lambda _: Mock(about_subject=AsyncMock(return_value=stated)))
-        client = Mock(subjects=lambda *wanted: asyncio.run(resolve(session, *wanted)))
-        monkeypatch.setattr(command.output, "client_of", lambda *_: nullcontext(client))
+    def run(target, text, asked=None, listed=(), found=(), **options):
+        """``found`` has the identities that the coordinator finds for the text."""
+        answer = FindSubjectResponse(owners=[{"identity": identity.to_bytes()} for identity in found])
+        session = ScriptedSession(committee, {"Revocations/Find": answer}, names=asked)
+        monkeypatch.setattr(command.output, "client_of", lambda *_: BlockingClient(session))
         wish = SimpleNamespace(target=target, subject=text, lift=False, offline=False, unknown=False)
         vars(wish).update(options)
         subjects = command._subjects(wish, committee, peek_bulletin(list_of(target, listed)), None, None)
@@ -394,16 +389,12 @@ def test_a_listed_policy_does_not_hide_one_that_begins_alike(cluster, revoke):
     assert "several" in refused(Reason.MALFORMED, lambda: revoke("policy", short, listed=[f"{short:0<64}"])).message
 
 
-def test_a_listed_owner_does_not_hide_one_that_begins_alike_if_the_coordinator_drops_the_statements(
-    cluster, revoke, monkeypatch
-):
+def test_a_listed_owner_does_not_hide_one_that_begins_alike_if_the_coordinator_drops_the_statements(cluster, revoke):
     identity = cluster.committee.owner.identity.public
-    said = FindSubjectResponse(owners=[{"identity": identity.to_bytes()}])
-    monkeypatch.setattr(
-        "keyquorum.admin.revocations.subjects._ask_coordinator", AsyncMock(return_value=as_unverified(said))
-    )
     short = identity.fingerprint[:12]
-    refused(Reason.NOT_FOUND, lambda: revoke("owner", short, asked=["ch-1"], listed=[f"{short:0<64}"]))
+    refused(
+        Reason.NOT_FOUND, lambda: revoke("owner", short, asked=["ch-1"], listed=[f"{short:0<64}"], found=[identity])
+    )
 
 
 @pytest.mark.sampled(1)
@@ -523,7 +514,9 @@ def test_nor_does_it_bring_a_removed_custodian_back(scene):
 def test_a_pilots_file_does_not_get_the_clusters_id_unnoticed(scene, how, cluster_id):
     roster, out = scene.inbox("olga").view().register.roster, scene.root / "next.json"
     made = Bulletin("demo", "revocations", 1, 1, 2, Cluster.body_revoking("a" * 64), cluster_id=cluster_id)
-    (file := scene.root / "pilot.json").write_bytes(signed_by_others(scene, Mock(content=made)))
+    (file := scene.root / "pilot.json").write_bytes(
+        sign_bulletin(made, [hidden.key_of(scene, name) for name in ("per", "quinn")])
+    )
     if how == "revoke":
         options = "--reason", "has left", "--offline", "--from", file, "--out", out
         said = scene.client("olga", "revoke", "owner", "b" * 64, *options)

@@ -1,22 +1,17 @@
 """The board's newest version is void, and the one in force loses its threshold when per is removed."""
 
-import asyncio
 import time
-from contextlib import nullcontext
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum.admin.revocations import lists as revocations
-from keyquorum.cluster.profile import load_profile
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS
-from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.revocations import Revocations, check_follows
-from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.boards.founded import founded, key_of, scene
+from tests.support.boards.founded import founded, scene
 from tests.support.boards.hostile_operator import ALICE, JOB, SAME, next_members, post, remove_per, stated, two_lists
+from tests.support.boards.revocations import answer_at_a_terminal, in_use, run
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
@@ -24,21 +19,11 @@ pytestmark = pytest.mark.slow
 
 
 def revoke(scene, monkeypatch, held, answers=(), signers=("olga", "per")):
-    """quinn runs the real command and ``fetch``. The coordinator has ``held``."""
-    newest = stated(scene, monkeypatch)["revocations"]
-    reading = Mock(content=lambda _: newest.envelope, statements=Mock(newest=lambda _: newest))
-    monkeypatch.setattr(revocations, "ClusterChanges", lambda *_: Mock(ask=AsyncMock(return_value=reading)))
-    monkeypatch.setattr(revocations, "_stated", lambda held, *_: held)
-    answer = pb.RevocationsState(document=sign_bulletin(held, [key_of(scene, each) for each in signers]))
-    connection = Mock(unary=AsyncMock(return_value=answer))
-    scene.inbox("quinn").view()
-    profile = load_profile(scene.root / "quinn/profile.toml")
-    client = Mock(revocations=lambda: asyncio.run(revocations.fetch(connection, profile)))
-    monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
+    """quinn revokes a job. The coordinator has ``held``."""
+    stated(scene, monkeypatch)
     if answers:
-        monkeypatch.setattr("keyquorum.admin.revocations.commands.unentered_lists.sys", Mock())  # a terminal
-        monkeypatch.setattr("typer.confirm", Mock(side_effect=answers))
-    return scene.client("quinn", "revoke", "job", JOB, "--reason", "routine", "--unknown")
+        answer_at_a_terminal(monkeypatch, *answers)
+    return run(scene, monkeypatch, "quinn", held, signers, "job", JOB)
 
 
 def strand(scene, monkeypatch, in_force, void):
@@ -71,9 +56,7 @@ def apply(scene, monkeypatch):
 
 
 def list_in_use(scene, void):
-    scene.deliver("ch-1")
-    with scene.custodian("ch-1") as node:
-        found = node.revocations.current()
+    found = in_use(scene)
     check_follows(Revocations.read(void), found)  # as the coordinator does
     assert found.version == void.version + 1
     return found

@@ -17,6 +17,7 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import Revocations, check_follows
 from tests.support.boards.founded import OPERATORS, agree, founded, key_of, scene, stated_by
 from tests.support.boards.hostile_operator import ALICE, JOB, SAME, next_members, post, rewrapped, two_lists
+from tests.support.boards.revocations import answer_at_a_terminal
 from tests.support.ceremonies import refused
 
 __all__ = ["founded", "scene"]
@@ -71,8 +72,7 @@ def test_revoke_signs_a_void_lists_entries_only_after_a_yes(scene, monkeypatch, 
     void = hide(scene, first)
     assert ALICE in scene.client("quinn", "sign", void.digest)
     if answers:
-        monkeypatch.setattr("keyquorum.admin.revocations.commands.unentered_lists.sys", Mock())  # a terminal
-        monkeypatch.setattr("typer.confirm", Mock(side_effect=answers))
+        answer_at_a_terminal(monkeypatch, *answers)
     said = revoke(scene, monkeypatch, real, real if holder == "board" else void)
     assert f"+ revoke owner {ALICE}" in said
     if not any(answers):

@@ -23,23 +23,24 @@ def revoked(scene, patch):
     post(scene, second, *BOTH)
     entry = second.body["revoked"][0] | {"at": int(time.time()), "reason": "mistake"}
     lift = replace(second, version=3, replaces=second.digest, body={"revoked": [], "lifted": [entry]})
-    return second, lift, stated(scene, patch)["revocations"]
+    stated(scene, patch)
+    return second, lift
 
 
 def test_a_list_that_follows_a_lift_says_so(scene, monkeypatch):
-    second, lift, newest = revoked(scene, monkeypatch)
+    second, lift = revoked(scene, monkeypatch)
     post(scene, lift, *BOTH)
-    assert "excludes no reinstatement" in run(scene, monkeypatch, "quinn", newest, second, BOTH, "owner", ALICE)
+    assert "excludes no reinstatement" in run(scene, monkeypatch, "quinn", second, BOTH, "owner", ALICE)
     (made,) = scene.board.register.proposals
     assert made.replaces == lift.digest
 
 
 def test_the_next_list_keeps_the_own_proposal(scene, monkeypatch):
     real, second = two_lists(scene)
-    newest = stated(scene, monkeypatch)["revocations"]
-    run(scene, monkeypatch, "quinn", newest, real, BOTH, "owner", ALICE)
+    stated(scene, monkeypatch)
+    run(scene, monkeypatch, "quinn", real, BOTH, "owner", ALICE)
     kept = replace(second, body=real.body, issued_at=real.issued_at - 1000)
-    said = run(scene, monkeypatch, "quinn", newest, kept, ("olga", "per"), "job", JOB)
+    said = run(scene, monkeypatch, "quinn", kept, ("olga", "per"), "job", JOB)
     (item,) = [e for e in scene.inbox("olga").items() if e.kind == "revocations"]
     scene.inbox("olga").sign(item.digest)
     now = in_use(scene)
@@ -50,9 +51,9 @@ def test_the_next_list_keeps_the_own_proposal(scene, monkeypatch):
 
 def test_a_withheld_list_needs_no_more_signatures(scene, monkeypatch):
     real, second = two_lists(scene)
-    newest = stated(scene, monkeypatch)["revocations"]
+    stated(scene, monkeypatch)
     post(scene, second, *BOTH)
-    assert "has enough signatures" in run(scene, monkeypatch, "quinn", newest, real, BOTH, "owner", ALICE)
+    assert "has enough signatures" in run(scene, monkeypatch, "quinn", real, BOTH, "owner", ALICE)
 
 
 def test_a_plan_adopts_no_backdated_roster(scene):
@@ -64,9 +65,9 @@ def test_a_plan_adopts_no_backdated_roster(scene):
 
 def test_the_next_list_keeps_a_withheld_revocation(scene, monkeypatch):
     real, second = two_lists(scene)
-    newest = stated(scene, monkeypatch)["revocations"]
+    stated(scene, monkeypatch)
     kept = post(scene, replace(second, issued_at=real.issued_at - 1000), *BOTH)  # drafted 17 minutes ago
-    said = run(scene, monkeypatch, "quinn", newest, real, BOTH, "job", JOB)
+    said = run(scene, monkeypatch, "quinn", real, BOTH, "job", JOB)
     (made,) = scene.board.register.proposals
     item = scene.inbox("olga").item(made.digest)
     scene.inbox("olga").sign(made.digest)
@@ -90,9 +91,9 @@ def test_rekey_signs_no_backdated_roster(scene, theft, monkeypatch):
 
 def test_another_operator_is_told_what_its_list_leaves_out(scene, monkeypatch):
     real, second = two_lists(scene)
-    newest = stated(scene, monkeypatch)["revocations"]
+    stated(scene, monkeypatch)
     post(scene, replace(second, issued_at=real.issued_at - 1000), "olga", "per")
-    said = run(scene, monkeypatch, "quinn", newest, real, BOTH, "job", JOB)
+    said = run(scene, monkeypatch, "quinn", real, BOTH, "job", JOB)
     assert "leaves out" in said
     assert ALICE in said
     (made,) = scene.board.register.proposals

@@ -10,6 +10,7 @@ from keyquorum.cluster.changes import Reading
 from keyquorum_core.changes.agreement import LedgerStatements
 from keyquorum_core.changes.statement import Question
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
+from tests.support.bed.direct_client import DirectSession
 
 
 def fetched(monkeypatch, roster, envelope, earlier=(), mark=""):
@@ -21,6 +22,13 @@ def fetched(monkeypatch, roster, envelope, earlier=(), mark=""):
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=envelope)))
     profile = SimpleNamespace(roster=roster, cluster=roster.cluster, earlier={each.digest: each for each in earlier})
     return asyncio.run(lists.fetch(connection, profile))
+
+
+def fetched_from(coordinator, envelope):
+    """The coordinator shows this list, and passes on the statements of the custodians that it has chosen."""
+    session = DirectSession(coordinator.committee, names=coordinator.names)
+    session.direct.shown_revocations = envelope
+    return asyncio.run(lists.fetch(session.direct, session.profile))
 
 
 def successor_of(roster):
