@@ -23,7 +23,9 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1 import ledger_copies_pb2 as copies
 from keyquorum_runtime.rpc.changes import question_message
+from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
+from tests.support.bed.clock import Clock
 from tests.support.custodian import new_roster
 from tests.support.logs.lying_offers import QUOTA, scene
 
@@ -148,16 +150,14 @@ async def test_false_copies_of_a_roster_neither_fill_the_memory_nor_push_out_the
 def test_a_huge_statement_does_not_make_the_answer_too_large_to_send(scene):
     scene.statement = bytes(MAX_MESSAGE - 16)
     answer = asyncio.run(scene.changes.ask(Question("ab" * 16)))
-    size, problems = answer.ByteSize(), list(answer.problems)
+    size, problems = answer.ByteSize(), dict(answer.problems)
     del answer  # a failure would print it
-    assert (size < 1000, problems) == (True, ["liar"])
+    assert (size < 1000, problems) == (True, {"liar": "its statement is too large"})
 
 
 def test_a_worker_cannot_ask_about_owners_in_an_outlook(scene, monkeypatch):
     """Only the answers to other questions lose their lists of owners: see promises/test_real_epochs.py."""
-    monkeypatch.setattr(
-        api, "peer_of", lambda _: SimpleNamespace(role="worker", name="gpu-1", delegation=None, actor="")
-    )
+    monkeypatch.setattr(api, "peer_of", lambda _: AuthenticatedPeer("demo", "worker", "gpu-1"))
     service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
     request = pb.StateRequest(question=question_message(Question("ab" * 16, owner="hospital", outlook=True)))
     with pytest.raises(api.RefusedError, match="workers may not ask"):
@@ -171,12 +171,20 @@ def test_only_what_a_quorum_names_is_fetched(scene, monkeypatch):
     named = {liar: "ef" * 32} | dict.fromkeys(honest, digest)
     valid = {name: SimpleNamespace(topics=[TopicState(tag, each)]) for name, each in named.items()}
     monkeypatch.setattr(scene.changes, "verified", lambda *_: SimpleNamespace(valid=valid))
-    monkeypatch.setattr(
-        api, "peer_of", lambda _: SimpleNamespace(role="owner", name="hospital", delegation=None, actor="")
-    )
+    monkeypatch.setattr(api, "peer_of", lambda _: AuthenticatedPeer("demo", "owner", "hospital"))
     service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
     request = pb.StateRequest(question=question_message(Question("ab" * 16, (tag,))), contents=True)
     assert (dict(asyncio.run(service.State(request, None)).contents), scene.fetched) == ({digest: real}, [])
+
+
+class _UnknownTeams:
+    """The custodians know none of the teams about which the coordinator has ``asked``."""
+
+    def __init__(self):
+        self.asked = []
+
+    async def of(self, team):
+        self.asked.append(team)
 
 
 async def test_invented_teams_cause_only_so_many_questions_an_hour(scene, monkeypatch):
@@ -192,14 +200,14 @@ async def test_invented_teams_cause_only_so_many_questions_an_hour(scene, monkey
     for team in invented:
         await scene.contents.keep_offered(list_of(team), "liar")
     await scene.contents.keep(list_of("hospital"))
-    teams, clock = Mock(of=AsyncMock(return_value=None)), Mock()
+    teams, clock = _UnknownTeams(), Clock()
     ends = delegation_expiries.DelegationExpiries(teams, scene.database, clock)
     for hour in (1, 2):
-        clock.return_value = scene.clock() + hour * 3601
+        clock.now = scene.clock() + hour * 3601
         for _status in range(3):
             await ends.ends()
-        assert teams.of.await_count == hour * (1 + 4)
-    assert {each.args[0] for each in teams.of.await_args_list} == {"hospital", *invented}
+        assert len(teams.asked) == hour * (1 + 4)
+    assert set(teams.asked) == {"hospital", *invented}
 
 
 async def test_a_slow_liar_delays_only_the_first_lost_content(scene, monkeypatch):

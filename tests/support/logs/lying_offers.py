@@ -33,7 +33,7 @@ class Scene:
         self.database = Database(make_engine(f"sqlite:///{folder}/db"))
         ChangeRow.__table__.create(self.database.engine)
         RecordRow.__table__.create(self.database.engine)
-        link = SimpleNamespace(id="liar", connected=True, ledger_copies=self)
+        link = SimpleNamespace(id="liar", connected=True, ledger_copies=self, heard=lambda: None)
         self.fanout = SimpleNamespace(roster=self.roster, quorum=self.roster.quorum_of(), links={"liar": link})
         self.contents = stored.ChangeContents(self.database, self.fanout, self.clock)
         self.changes = ChangeRecorder(self, AsyncMock(), self.fanout, self.contents, self.clock)
