@@ -2,13 +2,13 @@
 
 import asyncio
 import re
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum.addons.console.key_orders import KeyOrders
 from keyquorum_core.errors import KeyquorumError
 from tests.support.bed.cluster import connect, running_cluster, scene
+from tests.support.bed.console import browser_request, console_user
 from tests.support.bed.lies import (
     hold_outcome,
 )
@@ -49,17 +49,17 @@ async def test_console_after_a_held_outcome(scene, monkeypatch, page):
     """The coordinator only delays the last event."""
     held, release = hold_outcome(scene)
     key, epoch = ("key-2", 1) if page == "create" else ("key-1", 2)
-    async with connect(scene) as c, connect(scene) as other:
-        orders = KeyOrders(Mock(client=AsyncMock(return_value=c)), print)
-        form = {"key": key, "epoch": "1", "suite": (await c.key("key-1")).suite, "lease": "1h", "reattest": "30m"}
+    async with console_user(scene) as user, connect(scene) as other:
+        orders = KeyOrders(user, print)
+        form = {"key": key, "epoch": "1", "suite": (await other.key("key-1")).suite, "lease": "1h", "reattest": "30m"}
         form |= {"rotate_after": "never", "retain": "30d"}
-        await getattr(orders, page)(Mock(method="POST", query_params=form))
+        await getattr(orders, page)(browser_request("POST", form))
         await asyncio.wait_for(held.wait(), 20)
         await approved(scene, other.key_destroy(key, epoch))
         monkeypatch.setattr("keyquorum.admin.keys.outcomes._EARLY_SECONDS", 0)
         release.set()
         await (work := orders._orders[page, key]).wait(10)
         assert work.result.state == "destroyed"
-        html = (await getattr(orders, page)(Mock(method="GET", query_params=form))).body.decode()
+        html = (await getattr(orders, page)(browser_request("GET", form))).body.decode()
         text = " ".join(re.sub("<[^>]*>", "", html).split())
         assert "but that epoch was destroyed" in text

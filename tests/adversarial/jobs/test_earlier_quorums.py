@@ -3,7 +3,7 @@
 import re
 import time
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,13 +15,13 @@ from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_protos.v1 import changes_pb2, outlook_pb2
 from tests.support.bed.cluster import ABOUT, connect, printed, running_cluster, scene
+from tests.support.bed.console import browser_request, console_user
 from tests.support.bed.lies import (
     rewrite_status_statements,
 )
 from tests.support.keys.earlier_quorums import (
     LIARS,
     approved,
-    caller,
     forge,
     give_policy,
     grow,
@@ -125,8 +125,8 @@ async def test_the_coordinators_verdict_is_not_marked_as_verified(scene, tmp_pat
 
     rewrite_status_statements(scene, lambda answer: answer.statements.clear())
     scene.wire.rewrite("Cluster/Status", invent_refusals)
-    async with connect(scene) as client:
-        page = text_of(await HoldingPages(caller(client)).data_sets(Mock(query_params={})))
+    async with console_user(scene) as user:
+        page = text_of(await HoldingPages(user).data_sets(browser_request()))
         assert "fails unverified" in page
         assert not re.search(r"invented|fails (?!unverified)", page)
 

@@ -8,11 +8,12 @@ import dataclasses
 import io
 import os
 import re
-from unittest.mock import AsyncMock, Mock, patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from sqlalchemy import delete, func, select
 
+from keyquorum.addons.console.followed_jobs import FollowedJobs
 from keyquorum.addons.console.views import ConsolePages
 from keyquorum.admin.keys.outcomes import NewEpoch
 from keyquorum.cli import run
@@ -54,6 +55,7 @@ from tests.support.bed.cluster import (
     scene,
     without_previous_rules,
 )
+from tests.support.bed.console import browser_request, console_user
 from tests.support.bed.lies import (
     withhold_statements,
 )
@@ -265,11 +267,11 @@ async def test_no_invented_outage_is_marked_as_verified(scene):
         for custodian in status.custodians:
             custodian.health.circuit = "open"
 
-    async with connect(scene) as client:
-        views = ConsolePages(Mock(client=AsyncMock(return_value=client)), Mock())
+    async with console_user(scene) as user:
+        views, client = ConsolePages(user, FollowedJobs()), await user.client()
 
         async def unverified():
-            page = re.sub(r"<[^>]*>", "", (await views.cluster(Mock())).body.decode())
+            page = re.sub(r"<[^>]*>", "", (await views.cluster(browser_request())).body.decode())
             marked = "|".join(re.findall(r"(.*) unverified\s", page))
             return [each for each in facts if each in marked]
 
