@@ -31,8 +31,8 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.ledger.store import ScratchLedgerStore
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Witness
-from keyquorum_custodian.legacy.ledger import OlderVouchers
 from tests.support.ledger import MemoryLog
+from tests.support.scenes.witness_scene import FixedVoters
 
 pytestmark = pytest.mark.slow
 
@@ -156,7 +156,7 @@ class Committee:
         self.clock.now = START
         nodes = []
         for name in self.honest:
-            witness = Witness(self.trust, self.signers[name], Store(), self.clock, max_age=600, vouchers=OlderVouchers)  # type: ignore[arg-type]
+            witness = Witness(self.trust, self.signers[name], Store(), self.clock, max_age=600, vouchers=FixedVoters)  # type: ignore[arg-type]
             nodes.append(Node(name, witness, "", (), {}))
         for node in nodes:
             self.show(node, SHARED)

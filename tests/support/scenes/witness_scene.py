@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -13,8 +14,8 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.store import LedgerStore, StoredAlarm
+from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import Witness
-from keyquorum_custodian.legacy.ledger import OlderVouchers
 from tests.support.ledger import MemoryLog
 
 __all__ = ["AGE", "COSIGNERS", "LOG", "ME", "OTHERS", "QUORUM", "START", "TRUST", "Scene", "make_scene"]
@@ -28,6 +29,14 @@ OTHERS = ("is-1", "no-1")
 LOG = LogSigner.generate("demo/ledger")
 QUORUM = Quorum({"at_least": 2}, [Custodian(name, name[:2].upper()) for name in IDS])
 TRUST = LogTrust(LOG.keys, {name: each.keys for name, each in COSIGNERS.items()}, QUORUM)
+
+
+class FixedVoters(Vouchers):
+    """Vouchers for a witness without a node. Its log has no changes, so the decision time waits for none."""
+
+    def take(self, cosigned: Mapping[str, int], size: int, newest: int, now: int) -> None:
+        super().take(cosigned, size, newest, now)
+        self.advance(self._trust.decided_at({**self.heard, self._me: now}))
 
 
 class Scene:
@@ -47,7 +56,7 @@ class Scene:
     def restart(self, trust: LogTrust | None = TRUST) -> Witness:
         store = LedgerStore(self.keystore)
         self.witness = Witness(
-            trust, COSIGNERS[ME], store, self.clock, max_age=AGE, vouchers=OlderVouchers, on_alarm=self.heard.append
+            trust, COSIGNERS[ME], store, self.clock, max_age=AGE, vouchers=FixedVoters, on_alarm=self.heard.append
         )
         return self.witness
 

@@ -89,12 +89,13 @@ def test_the_same_again_writes_nothing(scene: Scene) -> None:
 
 
 def test_releases_that_share_a_checkpoint_cost_one_commit(scene: Scene) -> None:
+    scene.show()  # the first cosignatures also write the vouchers' times
     leaves = [b"%d" % number for number in range(64)]
     for leaf in leaves:
         scene.log.append(leaf)
     before = scene.keystore._db.total_changes
     scene.vouch()
-    for index, leaf in enumerate(leaves):
+    for index, leaf in enumerate(leaves, 1):
         scene.witness.require_shown(leaf_hash(leaf), scene.log.inclusion(index))
     assert scene.keystore._db.total_changes == before + 1
 
