@@ -22,7 +22,6 @@ from tests.support.samples.databases import engine_of
 __all__ = ["DirectFanout", "DirectLink", "MortalDatabase", "ceremonies_of", "end_of", "open_database"]
 
 T = TypeVar("T")
-Interfere = Callable[[str, str, Any], Awaitable[Any]]
 
 
 class _Calls:

@@ -230,7 +230,3 @@ def show(c, name, notes, **how):
     log, w = c.ledger, c.nodes[name].witness
     vouched = tuple(CosignedNote(n.encode(), log.consistency(n.checkpoint.size)) for n in notes)
     w.update(replace(log.update(w.size), vouched=vouched, **how))
-
-
-def note(c, names):
-    return c.ledger.checkpoint().with_signatures(*(x for n in names for x in lines(c, n, c.ledger)))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 import urllib.request
 from pathlib import Path
@@ -21,8 +20,6 @@ from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, claim, make_folder, refusal, submit
 
 pytestmark = pytest.mark.slow
-
-BUNDLE = os.urandom(300_000)
 
 
 async def test_health_is_answered_per_service_and_reflection_lists_them(running: Running, alice: Caller) -> None:

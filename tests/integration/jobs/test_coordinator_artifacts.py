@@ -24,8 +24,6 @@ from tests.support.scenes.coordinator import Caller, Owner, Running, claim, refu
 
 pytestmark = pytest.mark.slow
 
-BUNDLE = os.urandom(300_000)
-
 
 class FullDisk:
     def __init__(self, inner: Objects) -> None:

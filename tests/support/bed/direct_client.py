@@ -4,7 +4,6 @@ import asyncio
 import os
 from pathlib import Path
 
-from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.profile import Principal, Profile
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.rules import name_of
@@ -57,10 +56,6 @@ def profile_of(committee, owner_name="alice"):
     owner = Principal("owner", owner_name, key_file=nowhere, tls=None)
     pins = committee.roster, committee.roster_envelope, committee.quorum
     return Profile(committee.cluster, "", "main", *pins, owner=owner, operator=None, state_dir=nowhere)
-
-
-def changes_of(committee, names=None):
-    return ClusterChanges(DirectConnection(committee, names), profile_of(committee))
 
 
 class DirectSession(Session):

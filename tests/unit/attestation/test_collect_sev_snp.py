@@ -23,7 +23,6 @@ from tests.support.vendor import CREATED_AT, MEASUREMENT, development_chip, deve
 
 BOUND = BINDING.report_data
 GUIDS = ("63da758d-e664-4564-adc5-f4b93be8accd", "4ab7b379-bbac-4fe4-a02f-05aef327c782")
-Make = Callable[..., SevSnp]
 
 
 def sign(report_data: bytes) -> bytes:

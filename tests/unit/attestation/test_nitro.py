@@ -451,7 +451,6 @@ def test_a_verdict_tells_genuine_from_acceptable() -> None:
 # Anything at all
 
 
-PREFIX = cbor2.dumps([PROTECTED, {}])[:1].replace(b"\x82", b"\x84") + cbor2.dumps(PROTECTED) + b"\xa0"
 ITEMS = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**64), 2**64 - 1) | st.binary(max_size=60) | st.text(max_size=20),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.integers(0, 40) | st.text(max_size=6), inner),

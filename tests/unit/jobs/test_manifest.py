@@ -317,9 +317,6 @@ def test_every_bit_of_an_opening_counts() -> None:
             assert parsed.payload() == bytes(twin) != data
 
 
-PARSERS = (m.parse, m.KeyCommitment.parse, m.ResultStatement.parse)
-
-
 JSON = st.recursive(st.none() | st.booleans() | st.integers() | st.text(max_size=5), lambda x: st.lists(x, max_size=3), max_leaves=4)  # noqa: E501  # fmt: skip
 
 

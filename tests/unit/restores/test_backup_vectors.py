@@ -122,10 +122,6 @@ def test_a_backup_that_an_earlier_release_wrote_is_read() -> None:
     assert statement.payload().decode() == FROZEN["statement"]
 
 
-def _flipped(data: bytes, at: int, bits: int) -> bytes:
-    return data[:at] + bytes([data[at] ^ bits]) + data[at + 1 :]
-
-
 def spoilt(data: bytes) -> st.SearchStrategy[bytes]:
     """Cut, flipped, with a piece twice, with a piece gone, or with something put in."""
     places = st.integers(0, len(data) - 1)
