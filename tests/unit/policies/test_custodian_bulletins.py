@@ -15,10 +15,10 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind, sign_bulletin
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.legacy.trust import OlderBulletins
 from keyquorum_custodian.trust.bulletins import Bulletins
 
 NOW = 1_800_000_000
+CLUSTER_ID = "ab" * 32
 PEOPLE = {name: Identity.generate() for name in ("ann", "ben", "cleo")}
 OPERATORS = {name: each.public for name, each in PEOPLE.items()}
 
@@ -38,7 +38,13 @@ def signed(
     number: int, version: int = 1, by: tuple[str, ...] = ("ann", "ben"), kind: str = "number", **times: int
 ) -> bytes:
     made = Bulletin(
-        "demo", kind, version, times.get("issued_at", NOW), times.get("expires_at", NOW + 10**7), {"number": number}
+        "demo",
+        kind,
+        version,
+        times.get("issued_at", NOW),
+        times.get("expires_at", NOW + 10**7),
+        {"number": number},
+        cluster_id=CLUSTER_ID,
     )
     return sign_bulletin(made, [PEOPLE[name] for name in by])
 
@@ -65,10 +71,11 @@ class Custodian:
         self.bulletins = self._start(OPERATORS, 2)
 
     def _start(self, operators: Mapping[str, PublicIdentity], threshold: int) -> Bulletins:
-        return OlderBulletins(
+        return Bulletins(
             self.folder,
             (NUMBER, OTHER),
             cluster="demo",
+            cluster_id=CLUSTER_ID,
             operators=operators,
             threshold=threshold,
             keystore=self.keystore,
@@ -146,7 +153,7 @@ def test_a_file_that_is_refused_leaves_the_last_good_one_and_a_warning(custodian
 
 
 def test_a_body_that_its_kind_refuses_is_not_accepted(custodian: Custodian) -> None:
-    made = Bulletin("demo", "number", 2, NOW, NOW + 10**7, {"word": "seven"})
+    made = Bulletin("demo", "number", 2, NOW, NOW + 10**7, {"word": "seven"}, cluster_id=CLUSTER_ID)
     custodian.put(signed(7))
     assert custodian.value() == 7
     custodian.put(sign_bulletin(made, PEOPLE.values()))
@@ -197,10 +204,10 @@ def test_what_new_operators_did_not_sign_is_no_longer_in_force(custodian: Custod
     custodian.restart({"dave": dave.public, "ann": OPERATORS["ann"]}, 2)
     refused(custodian.value, Reason.SIGNATURE)
     assert "none is in force" in custodian.bulletins.warnings()[0]
-    made = Bulletin("demo", "number", 4, NOW, NOW + 10**7, {"number": 1})
+    made = Bulletin("demo", "number", 4, NOW, NOW + 10**7, {"number": 1}, cluster_id=CLUSTER_ID)
     custodian.put(sign_bulletin(made, [dave, PEOPLE["ann"]]))
     refused(custodian.value, Reason.SIGNATURE)
-    made = Bulletin("demo", "number", 6, NOW, NOW + 10**7, {"number": 9})
+    made = Bulletin("demo", "number", 6, NOW, NOW + 10**7, {"number": 9}, cluster_id=CLUSTER_ID)
     custodian.put(sign_bulletin(made, [dave, PEOPLE["ann"]]))
     assert custodian.value() == 9
 
