@@ -8,6 +8,7 @@ import secrets
 from dataclasses import replace
 
 from keyquorum.data.sealed.sealing import describe
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
@@ -28,6 +29,7 @@ from tests.support.bed.clock import START, Clock
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import THREE, save_keys
 from tests.support.scenes import gate
+from tests.support.scenes.changes import owners_change
 
 
 def service_of(node):
@@ -62,7 +64,7 @@ FIVE = (*THREE, ("de-1", "DE"), ("se-1", "SE"))
 
 
 class Scene:
-    """A hospital's data set, and jobs of alice."""
+    """A hospital's data set, and jobs of alice. Grants are in no list, like those of release 0.2."""
 
     found = staticmethod(found_committee)
 
@@ -113,3 +115,16 @@ class Scene:
 
     def refuses(self, request, reason, check="data"):
         return gate.refused(self.node, request, check, Reason(reason))
+
+
+class ListingScene(Scene):
+    """The hospital lists each grant in the ledger, as its client does. A grant replaces the previous one."""
+
+    def grant(self, header=None, **changes):
+        header, committee = header or self.header, self.committee
+        changes = {"listed": True, "to_identity": committee.owner.identity.public.fingerprint} | changes
+        grant = super().grant(header, **changes)
+        about = {"owner": "hospital", "identity": self.hospital.identity.public, "name": header.description.name}
+        value = DataSetValue(**about, digest=header.digest, grants=(ListedGrant.of(Grant.peek(grant)),))
+        committee.commit(owners_change(committee, self.hospital.identity, value))
+        return grant

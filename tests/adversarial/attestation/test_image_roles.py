@@ -37,7 +37,7 @@ def scene(tmp_path_factory):
     ]
     del images[-1]["roles"]
 
-    class WithRoles(data_sets.Scene):
+    class WithRoles(data_sets.ListingScene):
         found = staticmethod(partial(found_committee, reference=reference))
 
     made = WithRoles(tmp_path_factory.mktemp("roles"), THREE, 2)

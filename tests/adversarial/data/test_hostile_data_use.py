@@ -12,7 +12,6 @@ from keyquorum.data.key_requests import make_request
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum.sharing.grants.named_data import with_digests
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.datasets.code import code_digest
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
@@ -32,20 +31,7 @@ from tests.support import policies
 from tests.support.bed.clock import START
 from tests.support.bed.operator_changes import commit_policy
 from tests.support.ceremonies import Destroy, Make, refused
-from tests.support.data_sets import FIVE, SECRET, Scene, key_request, offers_of, sealing_key_of
-from tests.support.scenes.changes import owners_change
-
-
-class ListingScene(Scene):
-    """The hospital lists each grant in the ledger, as its client does."""
-
-    def grant(self, header=None, **changes):
-        header, committee = header or self.header, self.committee
-        grant = super().grant(header, listed=True, to_identity=committee.owner.identity.public.fingerprint, **changes)
-        about = {"owner": "hospital", "identity": self.hospital.identity.public, "name": header.description.name}
-        value = DataSetValue(**about, digest=header.digest, grants=(ListedGrant.of(Grant.peek(grant)),))
-        committee.commit(owners_change(committee, self.hospital.identity, value))
-        return grant
+from tests.support.data_sets import FIVE, SECRET, ListingScene, Scene, key_request, offers_of, sealing_key_of
 
 
 @pytest.fixture(scope="module")

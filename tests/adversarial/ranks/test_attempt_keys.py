@@ -28,7 +28,7 @@ from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_core.release.protocol import ReleaseEntry, encode_share, open_share, share_info, sign_answer
-from tests.support.data_sets import Scene
+from tests.support.data_sets import ListingScene
 from tests.support.jobs.meeting import SIGNER, listed, machines
 
 VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
@@ -36,7 +36,7 @@ VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
 
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory):
-    made = Scene(tmp_path_factory.mktemp("ranks"))
+    made = ListingScene(tmp_path_factory.mktemp("ranks"))
     yield made
     made.committee.close()
 

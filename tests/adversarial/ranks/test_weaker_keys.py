@@ -15,7 +15,7 @@ from keyquorum_core.release.protocol import ReleaseEntry, encode_share, open_sha
 from keyquorum_custodian.keys.seeds import _contributions as contributions
 from tests.support.bed.clock import START
 from tests.support.ceremonies import Make
-from tests.support.data_sets import FIVE, SECRET, Scene, sealing_key_of
+from tests.support.data_sets import FIVE, SECRET, ListingScene, sealing_key_of
 from tests.support.jobs import meeting as meetings
 from tests.support.jobs.meeting import SIGNER, listed, machines
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def scene(tmp_path, monkeypatch):
     monkeypatch.setattr(meetings.meeting, "Network", meetings.Network)
-    made = Scene(tmp_path, FIVE[:4])
+    made = ListingScene(tmp_path, FIVE[:4])
     yield made
     made.committee.close()
 

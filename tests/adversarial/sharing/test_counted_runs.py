@@ -15,7 +15,7 @@ from keyquorum_custodian.ledger.reader import EntryReader
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
 from tests.support.custodian import THREE
-from tests.support.data_sets import Scene
+from tests.support.data_sets import ListingScene
 from tests.support.logs.continuations import continue_with
 from tests.support.rights.counted_runs import enter, run_of, show
 from tests.support.scenes import changes
@@ -23,7 +23,7 @@ from tests.support.scenes import changes
 
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory):
-    made = Scene(tmp_path_factory.mktemp("runs"))
+    made = ListingScene(tmp_path_factory.mktemp("runs"))
     yield made
     made.committee.close()
 
@@ -129,7 +129,7 @@ def test_a_new_ledger_does_not_begin_the_count_again(scene):
 
 def test_a_grant_that_is_dated_ahead_has_its_run_in_only_one_ledger(tmp_path):
     """The grant of a request has the date that the grantee wrote, and the coordinator times the continuation."""
-    scene, released = Scene(tmp_path, THREE, 2), []
+    scene, released = ListingScene(tmp_path, THREE, 2), []
 
     def run():
         request = ask(scene, grant)
