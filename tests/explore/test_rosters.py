@@ -53,7 +53,7 @@ OTHER_CHECKS = {
     "voters.roster.log_key": "a test below; witnesses would decide changes in a log that has ended",
     "voters.roster.version": "a test below; a removed custodian would decide further rosters",
     "_know_every_commit": "a reset disk keeps its keys: ASK_CUSTODIANS and ASK_WITNESSES in test_ledger_model.py",
-    "not served_before": "a newcomer with an old roster would skip the check above: test_roster_decisions.py",
+    "not served_before": "a newcomer with an old roster would skip that: test_first_rosters_of_an_upgrade.py",
     "installed.trust.decides": "a roster that only its predecessor's voters have cosigned would count as decided",
     "trust.decides(change.remaining)": "keeps what witnesses decided with a custodian that has stopped since",
     "how_to_deceive": "an attacker that later gets a quorum of an earlier roster: test_moving_attacker.py",

@@ -315,7 +315,7 @@ def test_nothing_is_shown_before_a_quorum_vouched_or_long_after(scene: Scene) ->
     scene.now -= CLOCK_SKEW
     shown()
     scene.now -= 1  # setting the clock back does not refresh an old cosignature
-    refused(Reason.LEDGER_UNWITNESSED, shown)
+    assert "no quorum of custodians" in refused(Reason.LEDGER_UNWITNESSED, shown).message
 
 
 @pytest.mark.parametrize("what", ["one custodian", "one key each", "too old", "from the future", "a forged line"])
