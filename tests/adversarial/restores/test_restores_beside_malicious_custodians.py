@@ -45,10 +45,17 @@ async def test_a_hanging_custodian_delays_no_revocation(scene, restored, call):
         await restored.withdrawals.accept(restored.new)
 
 
-async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(scene, restored):
+async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(restored, monkeypatch):
+    fetched = []
+
+    async def unusable(_, digest, *__, **___):
+        fetched.append(digest)
+        yield b"{}"
+
     await restored.withdrawals.authority.current(sure=True)
-    scene.wire.rewrite("LedgerCopies/Read", lambda answer: setattr(answer, "content", b"{}"))
+    monkeypatch.setattr(ChangeContents, "candidates", unusable)
     await restored.withdrawals._follow_ledger()
+    assert fetched
     await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
     await restored.withdrawals.accept(restored.new)
 
