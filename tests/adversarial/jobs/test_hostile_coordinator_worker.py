@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.attestation.evidence import EvidenceDocument
+from keyquorum_core.ceremony.key_policy import MAX_LEASE, KeyPolicy
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -73,13 +74,20 @@ def refusal(job: FakeJob, reason: Reason) -> str:
     return str(job.error)
 
 
+def altered(honest: pb.Job, **fields: bytes) -> pb.Job:
+    """The claimed job with only these fields changed, so that nothing else can be the cause of a refusal."""
+    for name, value in fields.items():
+        setattr(honest, name, value)
+    return honest
+
+
 # -- what is handed over at the claim ---------------------------------------------------------------------------------
 
 
 class SwapsManifest(FakeCluster):
     def claimed(self, job: FakeJob) -> pb.Job:
         other = next(each for each in self.jobs.values() if each is not job)
-        return pb.Job(job_id=job.id, manifest=other.envelope, opening=job.opening)
+        return altered(super().claimed(job), manifest=other.envelope)
 
 
 class SignsManifestItself(FakeCluster):
@@ -88,27 +96,27 @@ class SignsManifestItself(FakeCluster):
     def claimed(self, job: FakeJob) -> pb.Job:
         mine = Identity.generate()
         changed = replace(job.manifest, owner_identity=mine.public)
-        return pb.Job(job_id=job.id, manifest=sign_manifest(changed, mine), opening=job.opening)
+        return altered(super().claimed(job), manifest=sign_manifest(changed, mine))
 
 
 class ChangesAByte(FakeCluster):
     def claimed(self, job: FakeJob) -> pb.Job:
         at = job.envelope.index(b'"payload":"') + 200
         flipped = b"A" if job.envelope[at : at + 1] != b"A" else b"B"
-        return pb.Job(job_id=job.id, manifest=job.envelope[:at] + flipped + job.envelope[at + 1 :], opening=job.opening)
+        return altered(super().claimed(job), manifest=job.envelope[:at] + flipped + job.envelope[at + 1 :])
 
 
 class SignsOpeningItself(FakeCluster):
     def claimed(self, job: FakeJob) -> pb.Job:
         opening = open_opening(job.opening, self.owner.public, job.id)
         forged = replace(opening, key_check="00" * 16).sign(Identity.generate())
-        return pb.Job(job_id=job.id, manifest=job.envelope, opening=forged)
+        return altered(super().claimed(job), opening=forged)
 
 
 class GivesAnotherJobsOpening(FakeCluster):
     def claimed(self, job: FakeJob) -> pb.Job:
         other = next(each for each in self.jobs.values() if each is not job)
-        return pb.Job(job_id=job.id, manifest=job.envelope, opening=other.opening)
+        return altered(super().claimed(job), opening=other.opening)
 
 
 @pytest.mark.parametrize(
@@ -128,6 +136,38 @@ async def test_documents_that_the_owner_did_not_sign_for_this_job_are_refused(
     assert end.outcome == "refused"
     assert job.error is not None
     assert job.error.reason in reasons
+    assert "Release" not in cluster.calls
+
+
+class HidesTheCertificate(FakeCluster):
+    def claimed(self, job: FakeJob) -> pb.Job:
+        return altered(super().claimed(job), certificate=b"")
+
+
+class ShowsAnInventedCertificate(FakeCluster):
+    """Custodians that have since been replaced certified the epoch again, with a lease of a week."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        real = self.committed
+        self.certify(KeyPolicy(lease_seconds=MAX_LEASE))
+        self.committed = real
+        self.replace_custodians()
+
+
+@pytest.mark.parametrize(
+    ("twin", "reason", "words"),
+    [
+        (HidesTheCertificate, Reason.UNAVAILABLE, "sent no certificate"),
+        (ShowsAnInventedCertificate, Reason.NO_QUORUM, "confirms the certificate"),
+    ],
+)
+async def test_no_key_is_requested_without_the_epochs_committed_certificate(
+    tmp_path: Path, twin: type[FakeCluster], reason: Reason, words: str
+) -> None:
+    cluster, job, _ = await attack(twin, tmp_path)
+    assert words in refusal(job, reason)
+    assert not job.error.details, "no custodian's statement is invalid"
     assert "Release" not in cluster.calls
 
 
@@ -408,7 +448,7 @@ class OpeningOfAnotherKey(FakeCluster):
     def claimed(self, job: FakeJob) -> pb.Job:
         opening = open_opening(job.opening, self.owner.public, job.id)
         other = KeyCommitment(opening.job_id, "11" * 16, opening.bundle_sha256, opening.bundle_size, True)
-        return pb.Job(job_id=job.id, manifest=job.envelope, opening=other.sign(self.owner))
+        return altered(super().claimed(job), opening=other.sign(self.owner))
 
 
 @pytest.mark.quick

@@ -28,19 +28,17 @@ from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import hint
 from tests.support.client_world import the_world
-from tests.support.fakes.fake_worker_service import FakeCluster
+from tests.support.fakes.fake_worker_service import FakeCluster, successor
 from tests.support.jobs import meeting as meetings
 from tests.support.machines.volume import worker
 
 __all__ = ["worker"]
 pytestmark = pytest.mark.slow
 
-POLICY = KeyPolicy(lease_seconds=3600, reattest_seconds=1800)
-
 
 def with_new_keys(first):
     custodians = tuple(replace(each, identity=Identity.generate().public) for each in first.custodians)
-    return replace(first, version=2, previous=first.digest, first_roster=first.cluster_id, custodians=custodians)
+    return successor(first, custodians=custodians)
 
 
 class Thief(FakeCluster):
@@ -50,6 +48,10 @@ class Thief(FakeCluster):
         self.meanwhile()
         other = Card("a" * 64, bytes(32), "127.0.0.1:1").payload()
         return pb.MeetResponse(ranks=[pb.RankSaid(card=request.card), pb.RankSaid(card=other)])
+
+    async def State(self, request, context):
+        # Statements under the stolen keys would only make the worker wait for valid ones.
+        raise RefusedError(Reason.ROSTER, "the thief has no keys of roster 2")
 
     async def Release(self, request, context):
         if self.jobs[request.job_id].manifest.options.nodes <= 1:
@@ -62,8 +64,6 @@ class Thief(FakeCluster):
 @pytest.fixture
 async def thief():
     cluster = Thief()
-    cluster.roster = replace(cluster.roster, oldest_release=RELEASE)
-    cluster.certify(POLICY)
     await cluster.start()
     yield cluster
     await cluster.stop()
@@ -88,7 +88,7 @@ async def test_a_pools_job_starts_from_the_roster_that_the_pool_could_not_save(
     second = with_new_keys(first)
     if on_disk == "ended":  # no attack: the cluster has renewed its roster
         thief.roster = second = replace(second, custodians=first.custodians)
-        thief.certify(POLICY)
+        thief.certify(KeyPolicy())
     member._rosters.follow(sign_roster(second, [thief.operator]))
     if on_disk == "ended":
         ended = replace(first, expires_at=first.issued_at + 1)
@@ -97,6 +97,7 @@ async def test_a_pools_job_starts_from_the_roster_that_the_pool_could_not_save(
     assert member._rosters.current == second
     await JobPool(member, tmp_path, 2)._in_process(claimed, member.share)
     assert job.state == {"replaced": "failed", "ended": "completed"}[on_disk]
+    assert on_disk == "ended" or "no keys of roster 2" in job.error.message
 
 
 @pytest.mark.parametrize("roster", ["replaced", "ended"])

@@ -16,7 +16,6 @@ import sys
 import tarfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,18 +23,18 @@ from typing import Any
 import grpc
 import pytest
 
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_core.operators.roster import peek_roster, sign_roster
-from keyquorum_core.release.protocol import LeaseTerms
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.jobs.job import JobLostError, Surroundings
 from keyquorum_gpu_worker.jobs.outcome import JobEnd
 from keyquorum_gpu_worker.worker import Worker
 from tests.support import forked
 from tests.support.cluster import files_in
-from tests.support.fakes.fake_worker_service import Custodian, FakeCluster, FakeJob
+from tests.support.fakes.fake_worker_service import FakeCluster, FakeJob
 
 pytestmark = pytest.mark.slow
 
@@ -297,33 +296,22 @@ async def test_expired_manifest_is_refused_before_the_key_is_asked_for(
     assert "GetChallenge" not in cluster.calls
 
 
-def old_roster(cluster: FakeCluster, directory: Path) -> Path:
-    """The worker's folder with a roster from before most custodians were replaced. Returns the roster's path."""
-    present = cluster.roster
-    others = tuple(Custodian(each.id, each.jurisdiction).entry() for each in present.custodians)
-    before = replace(present, custodians=others)
-    cluster.roster = replace(present, version=2, previous=before.digest)
-    path = directory / "roster.json"
-    path.write_bytes(sign_roster(before, [cluster.operator]))
-    return path
-
-
 async def test_first_job_after_a_change_of_the_committee_succeeds(
     cluster: FakeCluster, tmp_path: Path, scratch: Path
 ) -> None:
     directory = cluster.worker_dir(tmp_path / "worker", scratch=scratch)
-    path = old_roster(cluster, directory)
+    cluster.replace_custodians()
     worker = Worker(load_config(directory))
     assert (await worker.one(cluster.submit({"main.py": b""}).id)).outcome == "completed"
-    assert peek_roster(path.read_bytes()).version == 2  # also after a restart
+    assert peek_roster((directory / "roster.json").read_bytes()).version == 2  # also after a restart
+    assert cluster.calls.count("State") == 1, "the new custodians confirm the certificate of the earlier ones"
     await worker.close()
 
 
 async def test_lease_is_renewed_with_a_committee_that_changed_meanwhile(
     cluster: FakeCluster, tmp_path: Path, scratch: Path
 ) -> None:
-    for each in cluster.custodians.values():
-        each.lease = LeaseTerms(60, 1)
+    cluster.certify(KeyPolicy(lease_seconds=60, reattest_seconds=1))
     # It ends when the new committee has renewed its lease.
     job = cluster.submit({"main.py": b"import os, time\nwhile not os.path.exists('../tmp/go'): time.sleep(0.05)"})
     worker = Worker(load_config(cluster.worker_dir(tmp_path / "worker", scratch=scratch)))
@@ -332,10 +320,7 @@ async def test_lease_is_renewed_with_a_committee_that_changed_meanwhile(
     worker._log = SimpleNamespace(bind=lambda **values: log)
     running = asyncio.create_task(worker.one(job.id))
     await job.reaches("running")
-    for each in cluster.custodians.values():
-        each.identity = Identity.generate()
-    entries = tuple(each.entry() for each in cluster.custodians.values())
-    cluster.roster = replace(cluster.roster, version=2, previous=cluster.roster.digest, custodians=entries)
+    cluster.replace_custodians()
     renewed.clear()
     async with asyncio.timeout(30):
         await renewed.wait()
@@ -349,13 +334,14 @@ async def test_worker_follows_no_roster_that_its_operators_did_not_sign(
     cluster: FakeCluster, tmp_path: Path, scratch: Path
 ) -> None:
     directory = cluster.worker_dir(tmp_path / "worker", scratch=scratch)
-    path = old_roster(cluster, directory)
+    cluster.replace_custodians()
     cluster.roster_signer = Identity.generate()
     worker = Worker(load_config(directory))
     job = cluster.submit({"main.py": b""})
     assert (await worker.one(job.id)).outcome == "refused"  # by the roster that it has
+    assert "no custodian's nonce is valid" in job.error.message
     assert cluster.calls.count("Claim") == 2
-    assert peek_roster(path.read_bytes()).version == 1
+    assert peek_roster((directory / "roster.json").read_bytes()).version == 1
     await worker.close()
 
 

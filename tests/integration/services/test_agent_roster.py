@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import RELEASE, operators_file, sign_roster
+from keyquorum_core.operators.roster import operators_file, sign_roster
 from keyquorum_core.operators.roster_entries import Operator
 from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import load_config, load_roster
@@ -17,7 +17,7 @@ from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_runtime.tls.certificates import self_signed
-from tests.support.fakes.fake_worker_service import CLUSTER, FakeCluster
+from tests.support.fakes.fake_worker_service import CLUSTER, FakeCluster, successor
 
 pytestmark = pytest.mark.slow
 
@@ -32,12 +32,7 @@ async def test_running_work_reaches_a_coordinator_with_a_new_certificate(tmp_pat
         kept = member.link if role == "agent" else member._connect()  # for as long as the service or job runs
         await cluster.stop()
         cluster.tls = self_signed(CLUSTER, "coordinator", "main", now=int(time.time()))
-        cluster.roster = dataclasses.replace(
-            cluster.roster,
-            version=2,
-            previous=cluster.roster.digest,
-            coordinator_tls=(cluster.tls.certificate.decode(),),
-        )
+        cluster.roster = successor(cluster.roster, coordinator_tls=(cluster.tls.certificate.decode(),))
         await asyncio.to_thread(member._rosters.follow, sign_roster(cluster.roster, [cluster.operator]))
         await cluster.start()
         await (member._follow_roster() if role == "agent" else member._newest_roster(""))
@@ -55,7 +50,7 @@ async def test_an_invented_version_hides_the_next_roster_only_for_a_while(tmp_pa
         rosters = RosterInUse(load_config(cluster.worker_dir(tmp_path)), lambda: time.time() + ahead)
     finally:
         await cluster.stop()
-    real = dataclasses.replace(cluster.roster, version=2, previous=cluster.roster.digest)
+    real = successor(cluster.roster)
     rosters.follow(sign_roster(dataclasses.replace(real, version=1000), [Identity.generate()]))
     assert (rosters.current.version, rosters.seen) == (1, 1000)  # so the next call brings a job, not that roster again
     ahead = 601
@@ -100,7 +95,7 @@ async def test_a_worker_that_cannot_save_a_roster_stops_only_at_the_end_of_the_o
     read_only = Mock(side_effect=UnavailableError(Reason.STORAGE, "the folder is read-only"))
     monkeypatch.setattr("keyquorum_gpu_worker.cluster.rosters.replace_file", read_only)
     first = cluster.roster
-    second = dataclasses.replace(first, version=2, previous=first.digest, expires_at=first.expires_at + 100)
+    second = successor(first, expires_at=first.expires_at + 100)
     rosters.follow(sign_roster(second, [cluster.operator]))
     now = first.expires_at
     rosters.refresh()
@@ -119,12 +114,12 @@ async def test_operators_who_may_no_longer_sign_cannot_give_a_worker_a_roster(tm
     config.roster.write_bytes(sign_roster(first, [root]))
     rosters = RosterInUse(config)
     changed = {"operators": cluster.roster.operators} if change == "removed" else {"operator_threshold": 2}
-    second = dataclasses.replace(first, version=2, previous=first.digest, **changed)
+    second = successor(first, **changed)
     signers = [root] if change == "removed" else [root, other]
     rosters.follow(sign_roster(second, signers))
     assert rosters.current == second
     for each in (rosters, RosterInUse(config)):  # also after a restart
-        each.follow(sign_roster(dataclasses.replace(first, version=3, previous=second.digest), [other]))
+        each.follow(sign_roster(successor(first, version=3, previous=second.digest), [other]))
         assert each.current == second
     rosters.follow(sign_roster(dataclasses.replace(second, version=9), signers))
     assert rosters.current.version == 9
@@ -134,10 +129,10 @@ async def test_a_running_agent_follows_new_operators_that_its_admin_or_the_board
     cluster, new = FakeCluster(), Identity.generate()
     config = load_config(cluster.worker_dir(tmp_path))
     rosters, first = RosterInUse(config), cluster.roster
-    second = dataclasses.replace(first, version=2, previous=first.digest, operators=(Operator("new", new.public),))
+    second = successor(first, operators=(Operator("new", new.public),))
     config.operators.write_bytes(operators_file(second.operator_identities(), 1))
     config.roster.write_bytes(sign_roster(second, [new]))
-    for each in (second, dataclasses.replace(second, version=3, previous=second.digest)):
+    for each in (second, successor(second)):
         rosters.follow(sign_roster(each, [new]))
         assert rosters.current == each
 
@@ -146,11 +141,7 @@ async def test_a_running_agent_follows_new_operators_that_its_admin_or_the_board
 async def test_a_roster_on_disk_needs_the_cluster_id_in_use(tmp_path, pilot):
     cluster = FakeCluster()
     config = load_config(cluster.worker_dir(tmp_path))
-    rosters, older = RosterInUse(config), cluster.roster
-    first = dataclasses.replace(older, version=2, previous=older.digest, oldest_release=RELEASE)
-    later = dataclasses.replace(first, version=3, previous=first.digest, first_roster=first.cluster_id)
-    config.roster.write_bytes(sign_roster(first, [cluster.operator]))
-    rosters.refresh()
+    rosters, later = RosterInUse(config), successor(cluster.roster)
     config.roster.write_bytes(sign_roster(dataclasses.replace(later, **pilot), [cluster.operator]))
     with pytest.raises(RefusedError, match="another cluster of the same name"):
         rosters.refresh()
@@ -159,23 +150,23 @@ async def test_a_roster_on_disk_needs_the_cluster_id_in_use(tmp_path, pilot):
     assert rosters.current == later
 
 
-@pytest.mark.parametrize("successor", ["signed", "forged", "ended", "none"])
-async def test_a_worker_that_was_off_while_its_roster_ended_claims_only_with_the_next_one(tmp_path, successor):
+@pytest.mark.parametrize("offered", ["signed", "forged", "ended", "none"])
+async def test_a_worker_that_was_off_while_its_roster_ended_claims_only_with_the_next_one(tmp_path, offered):
     cluster = FakeCluster()
     await cluster.start()
     config = load_config(cluster.worker_dir(tmp_path))
     now = int(time.time())
     ended = dataclasses.replace(cluster.roster, issued_at=now - 200, expires_at=now - 100)
     config.roster.write_bytes(sign_roster(ended, [cluster.operator]))
-    if successor != "none":
-        dated = ended if successor == "ended" else cluster.roster
-        cluster.roster = dataclasses.replace(dated, version=2, previous=ended.digest)
-    if successor == "forged":
+    if offered != "none":
+        dated = ended if offered == "ended" else cluster.roster
+        cluster.roster = successor(ended, issued_at=dated.issued_at, expires_at=dated.expires_at)
+    if offered == "forged":
         cluster.roster_signer = Identity.generate()
     cluster.submit({"main.py": b""})
     worker = Worker(config)
     try:
-        if successor == "signed":
+        if offered == "signed":
             await worker.claim()
             assert load_roster(config) == worker.roster == cluster.roster
         else:

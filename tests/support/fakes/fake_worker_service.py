@@ -1,8 +1,8 @@
 """A fake committee and coordinator for the worker's tests: the real services over real TLS, all in this process.
 
-The five custodians have real seeds, identities and windows. They answer like real ones, but have no gate. The
-coordinator keeps jobs and ciphertext in memory. Each malicious twin overrides one hook. The hooks are the methods
-without a leading underscore.
+The roster is that of a newly founded cluster. The five custodians have real seeds, identities and windows. They certify
+the epoch and answer like real ones, but have no gate. The coordinator keeps jobs and ciphertext in memory. Each
+malicious twin overrides one hook. The hooks are the methods without a leading underscore.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ import io
 import json
 import secrets
 import time
-from collections.abc import AsyncIterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Collection, Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +28,7 @@ from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate, commitment
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id
+from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, sign_many
 from keyquorum_core.derivation import DerivedKey, context, contributions, key_check, root
@@ -51,9 +52,10 @@ from keyquorum_core.job.telemetry import TelemetryChain, TelemetryEvent, open_re
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.witness_keys import witness_name
-from keyquorum_core.operators.roster import Roster, sign_roster
+from keyquorum_core.operators.roster import RELEASE, Roster, sign_roster
 from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from keyquorum_core.release.protocol import (
+    NO_LEASE,
     WINDOW_SECONDS,
     CustodianAnswer,
     LeaseTerms,
@@ -65,9 +67,10 @@ from keyquorum_core.release.protocol import (
     sign_answer,
     window_of,
 )
+from keyquorum_protos.v1 import changes_pb2, changes_pb2_grpc, custodian_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
-from keyquorum_protos.v1 import custodian_pb2
+from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.errors import from_status, to_status
 from keyquorum_runtime.rpc.guard import RpcGuard
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
@@ -80,6 +83,12 @@ MEMBERS = (("ch-1", "CH"), ("ch-2", "CH"), ("de-1", "DE"), ("is-1", "IS"), ("jp-
 RULE = {"at_least": 3, "jurisdictions": 2}
 KEY, EPOCH = "k1", 1
 RESOURCES = Resources(cpus=1, memory_mib=256, gpus=0, wall_seconds=20, output_mib=8)
+
+
+def successor(roster: Roster, **changes: Any) -> Roster:
+    """The next version of a roster, in the same cluster."""
+    following = replace(roster, version=roster.version + 1, previous=roster.digest, first_roster=roster.cluster_id)
+    return replace(following, **changes)
 
 
 class Custodian:
@@ -96,7 +105,8 @@ class Custodian:
         self.boot_secret = secrets.token_bytes(32)
         self.seeds: dict[int, bytes] = {}
         self.refusal: KeyquorumError | None = None
-        self.lease = LeaseTerms(3600, 1800)
+        self.lease = NO_LEASE
+        """The terms in its shares. :meth:`FakeCluster.certify` sets those of the key policy."""
 
     def entry(self) -> RosterCustodian:
         return RosterCustodian(
@@ -112,6 +122,29 @@ class Custodian:
     def window(self, now: int) -> bytes:
         public = self.answer_key.public_key().public_bytes_raw()
         return make_window(CLUSTER, self.name, window_of(now), self.boot_secret, public).sign(self.identity)
+
+    def statement(self, question: Question, roster: Roster, committed: Collection[str], now: int) -> bytes:
+        """Sign which of the changes in the question are among the ``committed`` ones."""
+        decided = tuple(digest for digest in question.changes if digest in committed)
+        return LedgerStatement(
+            cluster_id=roster.cluster_id,
+            nonce=question.nonce,
+            roster=roster.digest,
+            ledger_roster=roster.digest,
+            size=len(committed),
+            decided_size=len(committed),
+            time=now,
+            decided_at=now,
+            max_decision_age=3600,
+            ledger_time=now,
+            decided_time=now,
+            history=hashlib.sha256("".join(committed).encode()).hexdigest(),
+            knows="",
+            knows_decided=False,
+            asked=question.changes,
+            applied=decided,
+            decided=decided,
+        ).sign(self.identity)
 
     def contributions(self, subject: bytes) -> dict[int, bytes]:
         return contributions(self.seeds, context(KEY, EPOCH, "job", subject))
@@ -190,8 +223,11 @@ class FakeJob:
         }
 
 
-class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
+class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer, changes_pb2_grpc.ChangesServicer):
     """``await FakeCluster.start()``; :meth:`submit` makes a job that is ready; :meth:`worker_dir` sets a worker up."""
+
+    OLDEST_RELEASE = RELEASE
+    """Only a test in ``tests/legacy`` may override this."""
 
     def __init__(self) -> None:
         now = int(time.time())
@@ -214,7 +250,9 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
             operator_threshold=1,
             coordinator_tls=(self.tls.certificate.decode(),),
             log_key=self.log.keys,
+            oldest_release=self.OLDEST_RELEASE,
         )
+        self.earlier_rosters: list[bytes] = []
         self.quorum = self.roster.quorum_of()
         self.seeds = {index: secrets.token_bytes(32) for index in range(self.quorum.seed_count)}
         for name, custodian in self.custodians.items():
@@ -223,7 +261,9 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         self.roster_signer: Identity | None = None
         """Who signs the rosters that the coordinator sends, instead of the operator."""
         self.certificate = b""
-        """The epoch certificate from :meth:`certify`. Without it, this acts like an earlier release's coordinator."""
+        self.committed: list[str] = []
+        """The digests of the certificates that the custodians have in their ledger."""
+        self.certify(KeyPolicy())
         self.jobs: dict[str, FakeJob] = {}
         self.proceed = True
         self.break_downloads = 0
@@ -249,12 +289,13 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
     async def start(self) -> None:
         guard = RpcGuard(
             CLUSTER,
-            {f"/keyquorum.v1.{name}/": frozenset({"worker"}) for name in ("Workers", "Artifacts")},
+            {f"/keyquorum.v1.{name}/": frozenset({"worker"}) for name in ("Workers", "Artifacts", "Changes")},
             report=lambda method, reference, error: self.unforeseen.append(error),
         )
         self._server = grpc.aio.server(interceptors=[guard], options=server_options())
         rpc.add_WorkersServicer_to_server(self, self._server)
         rpc.add_ArtifactsServicer_to_server(self, self._server)
+        changes_pb2_grpc.add_ChangesServicer_to_server(self, self._server)
         credentials = server_credentials(self.tls, [self.authority.identity.certificate])
         self.port = self._server.add_secure_port(f"127.0.0.1:{self.port}", credentials)
         await self._server.start()
@@ -351,18 +392,8 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         self.jobs[job.id] = job
         return job
 
-    def derive(self, job_subject: bytes) -> DerivedKey:
-        bound = context(KEY, EPOCH, "job", job_subject)
-        secret = root(contributions(self.seeds, bound), bound)
-        return DerivedKey(bound, secret, key_check(secret, bound))
-
-    # -- hooks for malicious twins ------------------------------------------------------------------------------------
-
-    def now(self) -> int:
-        return int(time.time())
-
     def certify(self, policy: KeyPolicy) -> None:
-        """Have every custodian sign the epoch's certificate with this policy."""
+        """Have every custodian sign the epoch's certificate with this policy, commit it, and grant its lease."""
         plan = CeremonyPlan(
             new_ceremony_id(),
             KEY,
@@ -376,7 +407,29 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         )
         commitments = tuple(commitment(plan.ceremony_id, index, seed) for index, seed in self.seeds.items())
         identities = [self.custodians[name].identity for name in self.quorum.ids]
-        self.certificate = sign_many(identities, CERTIFICATE_TYPE, EpochCertificate(plan, commitments).to_payload())
+        certificate = EpochCertificate(plan, commitments)
+        self.certificate = sign_many(identities, CERTIFICATE_TYPE, certificate.to_payload())
+        self.committed = [certificate.digest]
+        for custodian in self.custodians.values():
+            custodian.lease = LeaseTerms(policy.lease_seconds, policy.reattest_seconds)
+
+    def replace_custodians(self) -> None:
+        """Install the next roster, in which every custodian has a new identity. The epoch keeps its certificate."""
+        for custodian in self.custodians.values():
+            custodian.identity = Identity.generate()
+        self.earlier_rosters.append(sign_roster(self.roster, [self.operator]))
+        entries = tuple(custodian.entry() for custodian in self.custodians.values())
+        self.roster = successor(self.roster, custodians=entries)
+
+    def derive(self, job_subject: bytes) -> DerivedKey:
+        bound = context(KEY, EPOCH, "job", job_subject)
+        secret = root(contributions(self.seeds, bound), bound)
+        return DerivedKey(bound, secret, key_check(secret, bound))
+
+    # -- hooks for malicious twins ------------------------------------------------------------------------------------
+
+    def now(self) -> int:
+        return int(time.time())
 
     def claimed(self, job: FakeJob) -> pb.Job:
         return pb.Job(
@@ -386,6 +439,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
             opening=job.opening,
             owner="alice",
             certificate=self.certificate,
+            rosters=self.earlier_rosters,
         )
 
     def newer_roster(self, version: int) -> bytes:
@@ -462,6 +516,15 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         return pb.GetChallengeResponse(
             window_statements=self.windows(), roster=self.newer_roster(request.roster_version)
         )
+
+    async def State(self, request: changes_pb2.StateRequest, context: Any) -> changes_pb2.StateResponse:
+        self.calls.append("State")
+        question = read_question(request.question)
+        statements = {
+            name: custodian.statement(question, self.roster, self.committed, self.now())
+            for name, custodian in self.custodians.items()
+        }
+        return changes_pb2.StateResponse(statements=statements)
 
     async def Release(self, request: pb.WorkerReleaseRequest, context: Any) -> AsyncIterator[pb.AnswerEvent]:
         self.calls.append("Release")

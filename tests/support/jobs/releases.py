@@ -8,13 +8,11 @@ import time
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.changes.owners import CipherValue
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.job.manifest import open_opening, payload
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import ReleaseEntry
-from keyquorum_gpu_worker.cluster.documents import JobDocuments
-from keyquorum_gpu_worker.cluster.epochs import EpochRules
+from keyquorum_gpu_worker.cluster.documents import open_documents
 from keyquorum_gpu_worker.cluster.key_release import make_evidence, read_windows
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
@@ -36,19 +34,18 @@ class Release:
         sources = Collection([DevelopmentPlatform(development_chip(), MEASUREMENT)])
         self.evidence = make_evidence(self.challenge, self.keys, sources)
         self.document = EvidenceDocument.parse(self.evidence)
-        opening = open_opening(self.job.opening, self.cluster.owner.public, self.job.id)
-        self.documents = JobDocuments(
-            self.job.id, self.job.manifest, payload(self.job.manifest), opening, EpochRules(self.cluster.quorum)
-        )
+        self.documents = open_documents(self.cluster.claimed(self.job), self.cluster.roster, self.cluster.now())
+        opening = self.documents.opening
         self.answers = Answers(
             self.documents.binding,
             self.cluster.roster,
-            self.cluster.quorum,
+            self.documents.rules.quorum,
             self.keys.recipient,
             "worker",
             clock=time.time,
             key_check=opening.key_check_bytes,
             check_confirmed=opening.confirmed,
+            terms=self.documents.rules.terms,
         )
         self.ask()
         self.leaf = ReleaseEntry.parse(self.cluster.leaf(self.job, self.document, self.evidence))
