@@ -34,8 +34,6 @@ def test_under_a_roster_that_names_no_ledger_nothing_is_released(tmp_path: Path)
     committee.close()
 
 
-@pytest.mark.slow
-@pytest.mark.quick
 def test_slots_need_a_ledger_that_commits_changes(tmp_path):
     with open_older_committee(tmp_path, 3) as (committee, _):
         refused(committee.nodes["ch-1"], logged(committee, slot_request(committee)), "slots", Reason.UNSUPPORTED)
