@@ -1,7 +1,7 @@
 """Fixtures for client tests: five custodians with real seeds and signatures, an owner, an operator, and their files.
 
 There are no processes and no network: the custodians answer through function calls. The rule is any three of five, so
-all five must confirm a new key.
+all five must confirm a new key. The roster is that of a newly founded cluster.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -27,7 +28,7 @@ from keyquorum_core.job.manifest import job_id
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.witness_keys import witness_name
-from keyquorum_core.operators.roster import Roster, sign_roster
+from keyquorum_core.operators.roster import RELEASE, Roster, sign_roster
 from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.key_request import peek_request
@@ -41,6 +42,7 @@ from keyquorum_core.release.protocol import (
     make_window,
     share_info,
     sign_answer,
+    sign_receipts,
     window_of,
 )
 from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
@@ -48,6 +50,7 @@ from keyquorum_runtime.tls.connections import TlsIdentity
 
 CLUSTER = "test"
 COORDINATOR = "main"
+OWNER = "alice"
 PASSPHRASE = "correct horse"
 COMMITTEE = (("ch-1", "CH"), ("de-1", "DE"), ("de-2", "DE"), ("fr-1", "FR"), ("is-1", "IS"))
 RULE: Mapping[str, object] = {"at_least": 3}
@@ -93,9 +96,12 @@ class FakeCustodian:
         plaintext = b"nonsense" if self.garbles else encode_share(shares, lease)
         sealed = seal(recipient_public, plaintext, share_info(leaf.hash(), self.id, recipient_public))
         number = window_of(int(now))
-        return sign_answer(
+        answer = sign_answer(
             self.answer_key, binding.subject, leaf.hash(), self.id, binding.key_id, binding.epoch, number, sealed
         )
+        if leaf.recipient == "worker":
+            (answer,) = sign_receipts([(answer, binding.subject, leaf.hash())], self.identity)
+        return answer
 
 
 @dataclass
@@ -117,6 +123,11 @@ class World:
     def honest(self) -> World:
         """A copy whose custodians a test may corrupt."""
         return replace(self, custodians={name: replace(each) for name, each in self.custodians.items()})
+
+    def next_roster(self, **changes: Any) -> Roster:
+        """The unsigned successor of the world's roster."""
+        place = {"version": 2, "previous": self.roster.digest, "first_roster": self.roster.cluster_id}
+        return replace(self.roster, **(place | changes))
 
     def plan(self, key_id: str, **changes: object) -> CeremonyPlan:
         values: dict[str, object] = {
@@ -141,7 +152,7 @@ class World:
     def write_profile(self, folder: Path, address: str, *, operator: bool = True) -> Path:
         """The owner's (and operator's) profile and all files it names; returns its path."""
         folder.mkdir(parents=True, exist_ok=True)
-        people = {"owner": ("alice", self.owner, self.owner_recipient)}
+        people = {"owner": (OWNER, self.owner, self.owner_recipient)}
         if operator:
             people["operator"] = ("oscar", self.operator, RecipientKey.generate())
         text = (
@@ -230,6 +241,7 @@ def make_roster(
         operator_threshold=1,
         coordinator_tls=(coordinator.certificate.decode(),),
         log_key=log.keys,
+        oldest_release=RELEASE,
     )
 
 

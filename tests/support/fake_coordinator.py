@@ -2,6 +2,7 @@
 
 It is honest. Malicious ones are subclasses that override one of the methods named in "what a liar can change". Jobs run
 inside :meth:`Jobs.Commit`, on a worker that is a function; custodians are those of :mod:`tests.support.client_world`.
+The module :mod:`tests.support.fakes.fake_changes` makes their statements about the ledger.
 """
 
 from __future__ import annotations
@@ -17,12 +18,14 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import open_envelope, peek_payload
 from keyquorum_core.entries.types import TelemetryEntry as TelemetryLeaf
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.job.manifest import (
+    SMALL_BYTES,
     Manifest,
     open_manifest,
     subject,
@@ -31,15 +34,17 @@ from keyquorum_core.job.telemetry import (
     TELEMETRY_TYPE,
     Batch,
 )
-from keyquorum_core.release.key_request import open_request
+from keyquorum_core.release.key_request import open_job_request, open_request
 from keyquorum_core.release.protocol import CustodianAnswer, ReleaseEntry
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
+from keyquorum_protos.v1.changes_pb2_grpc import add_ChangesServicer_to_server
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import ANY_ROLE, RpcGuard
 from keyquorum_runtime.tls.connections import server_credentials, server_options
 from tests.support.client_world import CLUSTER, World, id_of
+from tests.support.fakes.fake_changes import FakeChanges
 from tests.support.fakes.fake_worker import Worker
 from tests.support.ledger import MemoryLog
 
@@ -49,6 +54,7 @@ Runner = Callable[[Files], tuple[int, Files, bytes]]
 
 ROLES = {
     "/keyquorum.v1.Cluster/": ANY_ROLE,
+    "/keyquorum.v1.Changes/": frozenset({"owner", "operator"}),
     "/keyquorum.v1.Keys/Create": frozenset({"operator"}),
     "/keyquorum.v1.Keys/Derive": frozenset({"owner"}),
     "/keyquorum.v1.Keys/": frozenset({"owner", "operator"}),
@@ -71,6 +77,8 @@ class JobRecord:
     manifest: Manifest
     payload: bytes
     state: str = "submitted"
+    owner_recipient: bytes = b""
+    """The public key to which the owner has last asked the custodians to seal their shares."""
     opening: bytes = b""
     artifacts: dict[str, bytearray] = field(default_factory=dict)
     complete: dict[str, tuple[int, bytes]] = field(default_factory=dict)
@@ -94,8 +102,12 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         self.certificates = dict(world.certificates)
         self.ceremonies: list[pb.Ceremony] = []
         self.down: dict[str, KeyquorumError] = {}
-        """The custodians that refuse or can't be reached, each with its error."""
+        """The custodians that cannot be reached, each with its error."""
+        self.refusing: dict[str, KeyquorumError] = {}
+        """The custodians that sign statements, but answer a request for a key with this error."""
         self.silent: set[str] = set()
+        """The custodians that sign statements, but never answer a request for a key."""
+        self.changes = FakeChanges(self)
         self.opens = 0
         self.asked = asyncio.Event()
         self.break_upload_at = -1
@@ -105,6 +117,34 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         """Every worker that ran a job, in order."""
         self.seen: list[bytes] = []
         """All data that passed through, and that a coordinator could therefore have kept."""
+
+    # -- what the custodians state ------------------------------------------------------------------------------------
+
+    def committed_epochs(self) -> list[pb.Key]:
+        """The epochs whose certificates are in the ledger, the oldest first."""
+        return [
+            pb.Key(key_id=key_id, epoch=1, state="active", certificate=certificate)
+            for key_id, certificate in self.certificates.items()
+        ]
+
+    def status_message(self) -> pb.ClusterStatusResponse:
+        """The true status of the cluster. The reachable custodians sign their descriptions in it."""
+        now = int(time.time())
+        message = pb.ClusterStatusResponse(roster=self.roster(), version="0.1.0", now=now)
+        held = []
+        for key in self.committed_epochs():
+            digest = name_of(key.certificate).digest
+            facts = {"key_id": key.key_id, "epoch": key.epoch, "state": key.state, "certificate_digest": digest}
+            message.epochs.add(**facts)
+            if key.state != "destroyed":
+                held.append(custodian_pb.KeyEpoch(**facts, retired_at=key.retired_at))
+        for name in self.world.custodians:
+            message.custodians.add(
+                health=pb.CustodianHealth(custodian=name, reachable=name not in self.down, circuit="closed"),
+                described=custodian_pb.DescribeResponse(custodian=name, now=now, keys=held),
+                described_at=now,
+            )
+        return message
 
     # -- what a liar can change ---------------------------------------------------------------------------------------
 
@@ -140,7 +180,7 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         return ReleaseEntry(
             job_id=id_of(job.manifest_envelope),
             manifest_sha256=subject(job.payload).hex(),
-            recipient_sha256=hashlib.sha256(job.manifest.owner_hpke).hexdigest(),
+            recipient_sha256=hashlib.sha256(job.owner_recipient).hexdigest(),
             evidence_sha256=ReleaseEntry.NO_EVIDENCE,
             key_id=job.manifest.key_id,
             epoch=job.manifest.epoch,
@@ -171,7 +211,7 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         """The answers to an owner's opening."""
         leaf = self.leaf_for_owner(job)
         yield pb.AnswerEvent(leaf=leaf.to_bytes(), leaf_proof=self.leaf_proof(leaf.to_bytes()))
-        for event in self.answers(job, leaf, job.manifest.owner_hpke):
+        for event in self.answers(job, leaf, job.owner_recipient):
             yield event
         if self.silent:
             await asyncio.sleep(30)
@@ -186,8 +226,8 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         for name, custodian in self.world.custodians.items():
             if name in self.silent:
                 continue
-            if name in self.down:
-                yield refusal(name, self.down[name])
+            if error := self.down.get(name) or self.refusing.get(name):
+                yield refusal(name, error)
                 continue
             now = self.clock()
             answer = custodian.answer(envelope, leaf, recipient, now)
@@ -234,6 +274,11 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
     def artifact(self, job: JobRecord, kind: str) -> bytes:
         return bytes(job.artifacts.get(kind, b""))
 
+    def enclosed(self, job: JobRecord, kinds: Iterable[str]) -> dict[str, bytes]:
+        """The small artifacts that go with a job's outcome."""
+        small = [kind for kind in kinds if 0 < len(job.artifacts.get(kind, b"")) <= SMALL_BYTES]
+        return {kind: self.artifact(job, kind) for kind in small}
+
     def stored(self, job: JobRecord, kind: str) -> pb.ArtifactState:
         size, digest = job.complete.get(kind, (0, b""))
         return pb.ArtifactState(
@@ -258,34 +303,26 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         return pb.DescribeClusterResponse(roster=self.roster(), custodians=health, version="0.1.0")
 
     async def Status(self, request: pb.ClusterStatusRequest, context: Any) -> pb.ClusterStatusResponse:
-        now = int(time.time())
-        message = pb.ClusterStatusResponse(roster=self.roster(), version="0.1.0", now=now)
-        for key_id, envelope in self.certificates.items():
-            payload = peek_payload(envelope, CERTIFICATE_TYPE, "certificate")
-            digest = hashlib.sha256(payload).hexdigest()
-            message.epochs.add(key_id=key_id, epoch=1, state="active", certificate_digest=digest)
-        held = [
-            custodian_pb.KeyEpoch(
-                key_id=each.key_id, epoch=each.epoch, state="active", certificate_digest=each.certificate_digest
-            )
-            for each in message.epochs
-        ]
-        for name in self.world.custodians:
-            message.custodians.add(
-                health=pb.CustodianHealth(custodian=name, reachable=name not in self.down, circuit="closed"),
-                described=custodian_pb.DescribeResponse(custodian=name, now=now, keys=held),
-                described_at=now,
-            )
-        return message
+        return self.status_message()
 
     async def RunCeremony(self, request: pb.RunCeremonyRequest, context: Any) -> AsyncIterator[pb.CeremonyEvent]:
         plan = CeremonyPlan.parse(open_envelope(request.plan, PLAN_TYPE, self.world.operator.public, "plan"))
         if plan.key_id in self.certificates:
             raise StateError(Reason.EXISTS, f"key {plan.key_id} is there already")
-        for step in ("propose", "deliver", "confirm", "activate"):
+        for step in ("propose", "deliver", "confirm"):
             yield pb.CeremonyEvent(ceremony_id=plan.ceremony_id, step=step, done=5, total=5)
         self.certificates[plan.key_id] = self.world.certify(plan)
         certificate = self.certificates[plan.key_id]
+        question = Question(request.nonce, changes=(name_of(certificate).digest,), history=request.history)
+        statements = self.changes.answer(question).statements
+        yield pb.CeremonyEvent(
+            ceremony_id=plan.ceremony_id,
+            step="activate",
+            done=5,
+            total=5,
+            certificate=certificate,
+            statements=statements,
+        )
         ran = pb.Ceremony(
             ceremony_id=plan.ceremony_id, kind=plan.kind, key_id=plan.key_id, epoch=plan.epoch, step="done"
         )
@@ -353,9 +390,13 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         return self.job_message(job)
 
     async def Open(self, request: pb.OpenRequest, context: Any) -> AsyncIterator[pb.AnswerEvent]:
+        self.seen.append(request.SerializeToString())
+        if request.HasField("submit"):
+            await self.Submit(request.submit, context)
         self.opens += 1
         self.asked.set()
         job = self._job(request.job_id)
+        job.owner_recipient = open_job_request(request.key_request, job.manifest, request.job_id, int(self.clock()))
         if job.state == "submitted":
             self._move(job, "opened")
         async for event in self.open_events(job):
@@ -366,6 +407,8 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
     async def Commit(self, request: pb.CommitRequest, context: Any) -> pb.Job:
         self.seen.append(request.SerializeToString())
         job = self._job(request.job_id)
+        if request.bundle:
+            job.artifacts["bundle"] = bytearray(request.bundle)
         job.opening = request.opening
         self._move(job, "ready")
         response = self.job_message(job)
@@ -394,7 +437,9 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         return pb.DeleteJobResponse(deleted=self.jobs.pop(request.job_id, None) is not None)
 
     async def GetOutcome(self, request: pb.GetOutcomeRequest, context: Any) -> pb.Outcome:
-        out = self.outcome(self._job(request.job_id))
+        job = self._job(request.job_id)
+        out = self.outcome(job)
+        out.artifacts.update(self.enclosed(job, request.small))
         self.seen.append(out.SerializeToString())
         return out
 
@@ -450,6 +495,7 @@ def share(answer: CustodianAnswer, window_statement: bytes) -> pb.AnswerEvent:
                 window=answer.window,
                 sealed=answer.sealed,
                 signature=answer.signature,
+                identity_signature=answer.identity_signature,
             ),
         ),
         window_statement=window_statement,
@@ -480,6 +526,7 @@ async def serving(
     rpc.add_KeysServicer_to_server(coordinator, server)
     rpc.add_JobsServicer_to_server(coordinator, server)
     rpc.add_ArtifactsServicer_to_server(coordinator, server)
+    add_ChangesServicer_to_server(coordinator.changes, server)
     further(server)
     world = coordinator.world
     credentials = server_credentials(world.coordinator_tls, [world.authority.identity.certificate])

@@ -128,13 +128,11 @@ async def test_all_that_the_coordinator_and_a_job_say_is_escaped(console, liar, 
     assert "also shows the first 37.0 KiB" in log
 
 
-async def test_a_search_stays_text_and_an_older_roster_gives_no_verdicts(console, job):
+async def test_a_search_stays_text(console, job):
     for view in ("jobs", "calendar"):
         text = (await console.http.get(f"/view/{view}", params={"search": MARKUP})).text
         assert ("&lt;i&gt;" in text, "<i>" in text, "\u202e" in text) == (True, False, False)
     assert job in await console.text(f"jobs?search={job[:8]}")
-    assert "an older release" in await console.text("policy")
-    assert "Readiness" not in await console.text("cluster")
 
 
 async def test_the_status_appears_even_if_the_jobs_cannot_be_listed(console, liar, job):

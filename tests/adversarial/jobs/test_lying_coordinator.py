@@ -31,7 +31,7 @@ from keyquorum_core.derivation import context, contributions, purpose_key
 from keyquorum_core.derivation import root as combine_root
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import binding, decrypt_stream
-from keyquorum_core.job.manifest import subject
+from keyquorum_core.job.manifest import SMALL_BYTES, subject
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster import sign_roster
@@ -128,11 +128,13 @@ class BreaksAnswerKeys(FakeCoordinator):
 
     def __init__(self, world: World) -> None:
         super().__init__(world, run=lambda files: (0, {}, b""))
+        self.identity = Identity.generate()
         self.planted = {index: secrets.token_bytes(32) for index in range(world.quorum.seed_count)}
 
     def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         for honest in self.world.custodians.values():
-            twin, now = replace(honest, seeds={index: self.planted[index] for index in honest.seeds}), self.clock()
+            seeds = {index: self.planted[index] for index in honest.seeds}
+            twin, now = replace(honest, seeds=seeds, identity=self.identity), self.clock()
             yield share(twin.answer(job.manifest_envelope, leaf, recipient, now), honest.window_statement(now))
 
 
@@ -221,7 +223,7 @@ async def test_a_swapped_roster_is_seen_and_changes_nothing(world: World, tmp_pa
 
 def test_a_roster_swapped_on_disk_is_refused(world: World, tmp_path: Path) -> None:
     profile = world.write_profile(tmp_path, "127.0.0.1:1")
-    newer = replace(world.roster, version=2, previous=world.roster.digest)
+    newer = world.next_roster()
     (tmp_path / "roster.json").write_bytes(sign_roster(newer, [world.operator]))
     with pytest.raises(KeyquorumError) as pinned:
         load_profile(profile)
@@ -263,12 +265,19 @@ class ShowsACertificateOfItsOwn(FakeCoordinator):
 
 
 class ShowsACertificateForAWeakerQuorum(FakeCoordinator):
-    """Properly signed, as in a ceremony for an earlier roster; today's roster asks for more."""
+    """Properly signed and committed, as in a ceremony for an earlier roster; today's roster asks for more."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        weaker = Quorum({"at_least": 2}, (Custodian(name, where) for name, where in COMMITTEE))
+        self.certificates["demo"] = world.certify(world.plan("demo", quorum=weaker))
+
+
+class ShowsACertificateOutsideTheLedger(FakeCoordinator):
+    """All custodians have signed it, but the ledger has committed another one."""
 
     def key_message(self, key_id: str, epoch: int = 0) -> pb.Key:
-        weaker = Quorum({"at_least": 2}, (Custodian(name, where) for name, where in COMMITTEE))
-        certificate = self.world.certify(self.world.plan(key_id, quorum=weaker))
-        return pb.Key(key_id=key_id, epoch=1, state="active", certificate=certificate)
+        return pb.Key(key_id=key_id, epoch=1, state="active", certificate=self.world.certify(self.world.plan(key_id)))
 
 
 @pytest.mark.parametrize(
@@ -279,6 +288,7 @@ class ShowsACertificateForAWeakerQuorum(FakeCoordinator):
         (ShowsACertificateThatACustodianDidNotSign, Reason.SIGNATURE_MISSING),
         (ShowsACertificateOfItsOwn, Reason.SIGNATURE),
         (ShowsACertificateForAWeakerQuorum, Reason.QUORUM_RULE),
+        (ShowsACertificateOutsideTheLedger, Reason.EPOCH),
     ],
 )
 async def test_a_key_is_what_all_custodians_certified(
@@ -416,7 +426,11 @@ class StoresAnotherBundle(FakeCoordinator):
 
 
 async def test_a_store_that_confirms_another_bundle_is_caught(world: World, tmp_path: Path) -> None:
-    assert await reason_of_submitting_to(StoresAnotherBundle(world), tmp_path) is Reason.ARTIFACT
+    too_large_to_enclose = job_folder(tmp_path / "job", {"main.py": bytes(SMALL_BYTES)})
+    async with deceived(StoresAnotherBundle(world), tmp_path) as client:
+        with pytest.raises(KeyquorumError) as caught:
+            await client.submit(too_large_to_enclose, key="demo")
+    assert caught.value.reason is Reason.ARTIFACT
 
 
 # -- custodians' answers ----------------------------------------------------------------------------------------------
@@ -557,7 +571,7 @@ async def test_a_coordinator_that_spoils_some_answers_is_survived_and_they_are_n
     class SpoilsTwo(FakeCoordinator):
         def answers(self, job: JobRecord, leaf: ReleaseEntry, recipient: bytes) -> Iterable[pb.AnswerEvent]:
             for event in super().answers(job, leaf, recipient):
-                if event.answer.custodian in ("ch-1", "de-1") and recipient == job.manifest.owner_hpke:
+                if event.answer.custodian in ("ch-1", "de-1") and recipient == job.owner_recipient:
                     event.answer.share.signature = bytes(64)
                 yield event
 

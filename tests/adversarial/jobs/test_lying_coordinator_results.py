@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -102,6 +102,16 @@ class ForgesReceipts(FakeCoordinator):
         out = super().outcome(job)
         for receipt in out.receipts:
             receipt.signature = secrets.token_bytes(64)
+        return out
+
+
+class StripsPostQuantumSignatures(FakeCoordinator):
+    """Shows receipts that a quantum computer could have forged."""
+
+    def outcome(self, job: JobRecord) -> pb.Outcome:
+        out = super().outcome(job)
+        for receipt in out.receipts:
+            receipt.identity_signature = b""
         return out
 
 
@@ -260,12 +270,19 @@ class CallsItCompleted(FakeCoordinator):
         return message
 
 
-class InventsAState(FakeCoordinator):
+class MakesTheOwnerWatch(FakeCoordinator):
+    """Withholds the outcome from an owner who waits for it, so that the owner reads the job's events."""
+
+    async def GetOutcome(self, request: pb.GetOutcomeRequest, context: object) -> pb.Outcome:
+        return pb.Outcome() if request.wait else await super().GetOutcome(request, context)
+
+
+class InventsAState(MakesTheOwnerWatch):
     def history(self, job: JobRecord) -> list[pb.JobEvent]:
         return [*super().history(job)[:-1], pb.JobEvent(sequence=99, state="nearly-done")]
 
 
-class RewritesHistory(FakeCoordinator):
+class RewritesHistory(MakesTheOwnerWatch):
     def history(self, job: JobRecord) -> list[pb.JobEvent]:
         events = super().history(job)
         return [*events[:3], *events[:2]]
@@ -286,6 +303,7 @@ class RewritesHistory(FakeCoordinator):
         (HidesReceipts, Reason.NO_QUORUM),
         (RepeatsOneReceipt, Reason.NO_QUORUM),
         (ForgesReceipts, Reason.SIGNATURE),
+        (StripsPostQuantumSignatures, Reason.SIGNATURE_MISSING),
         (ShowsReceiptsOfTheOwnersOpening, Reason.SIGNATURE),
         (ShowsTheOwnersReleaseAsTheWorkers, Reason.RECIPIENT),
         (NamesNoArtifacts, Reason.ARTIFACT),
@@ -354,6 +372,9 @@ class PadsTheResult(FakeCoordinator):
 
 class SendsWithoutEnd(FakeCoordinator):
     """Would fill the owner's disk."""
+
+    def enclosed(self, job: JobRecord, kinds: Iterable[str]) -> dict[str, bytes]:
+        return {}
 
     async def Download(self, request: pb.DownloadRequest, context: object) -> AsyncIterator[pb.DownloadChunk]:
         while True:

@@ -123,7 +123,7 @@ async def test_a_rank_that_was_kept_waiting_asks_for_no_lease_under_its_old_rost
 
 
 def test_a_host_cannot_boot_a_new_image_with_a_roster_from_before_it_was_bound(worker, monkeypatch):
-    first, signers = replace(the_world().roster, oldest_release=RELEASE), [the_world().operator]
+    first, signers = the_world().roster, [the_world().operator]
     (worker / "roster.json").write_bytes(sign_roster(first, signers))
     old = Volume.parse(binding.make_volume(worker))
     (worker / "roster.json").write_bytes(sign_roster(with_new_keys(first), signers))

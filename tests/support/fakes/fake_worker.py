@@ -13,6 +13,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import Combiner, context
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
+from keyquorum_core.job.attachments import PRIVATE
 from keyquorum_core.job.bundle import read_bundle, write_bundle
 from keyquorum_core.job.candidates import job_key
 from keyquorum_core.job.manifest import (
@@ -22,6 +23,7 @@ from keyquorum_core.job.manifest import (
     sign_result,
     subject,
 )
+from keyquorum_core.job.private import reveal
 from keyquorum_core.job.telemetry import (
     NO_BATCH,
     Batch,
@@ -81,6 +83,7 @@ class Worker:
                     sealed_sha256=hashlib.sha256(got.sealed).digest(),
                     signature=got.signature,
                     window_statement=event.window_statement,
+                    identity_signature=got.identity_signature,
                 )
             )
         found = combiner.conclude()
@@ -89,8 +92,9 @@ class Worker:
         decrypt_stream(key.purpose_key("bundle"), io.BytesIO(job.artifacts["bundle"]), plain, binding(job_id, "bundle"))
         plain.seek(0)
         files = {file.name: file.reader.read(file.size) or b"" for file in read_bundle(plain)}
+        manifest = reveal(job.manifest, files.pop(PRIVATE)) if job.manifest.options.private else job.manifest
         if {name: hashlib.sha256(data).hexdigest() for name, data in files.items()} != {
-            each.name: each.sha256 for each in job.manifest.subjects
+            each.name: each.sha256 for each in manifest.subjects
         }:
             raise RefusedError(Reason.BUNDLE, "the bundle is not the manifest's")
         code, results, log = coordinator.run(files)

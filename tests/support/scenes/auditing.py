@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from keyquorum.cluster.ledger.commit_check import DECIDED
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.topics import ROSTER
 from tests.support.client_world import the_world
+from tests.support.fakes.fake_changes import CommittedState
 from tests.support.scenes.ledger_world import DECIDERS, TestLog, World
 
 
@@ -40,5 +45,9 @@ def desk(folder: Path, leaves: Iterable[bytes] = ()) -> Desk:
     world.write_profile(folder / "trust", "127.0.0.1:1")
     logged = World(world.log, {name: each.cosigner for name, each in world.custodians.items()}, world.quorum)
     out = Desk(folder, logged, TestLog(logged))
+    question = Question(secrets.token_hex(16), (ROSTER.tag,))
+    roster_is_in_force = CommittedState(world, int(time.time())).statement(question)
+    for name, custodian in world.custodians.items():
+        out.log.files[f"{DECIDED}/{name}"] = roster_is_in_force.sign(custodian.identity)
     out.publish(leaves)
     return out

@@ -15,7 +15,7 @@ from deploy.guest.toolbox import run
 from deploy.images.role_files import ROOT
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
-from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.cluster.rosters import RosterInUse
 from keyquorum_gpu_worker.config import load_config, load_roster
 from keyquorum_gpu_worker.guest.folder import make_folder, needs_scratch_disk
@@ -149,8 +149,7 @@ def test_a_guest_starts_with_an_ended_roster_which_serves_no_job(worker):
 
 @pytest.mark.parametrize("case", ["later", "a pilot cluster's", "without a cluster id"])
 def test_the_host_can_bring_only_a_roster_of_the_images_cluster(worker, case):
-    first = dataclasses.replace(the_world().roster, oldest_release=RELEASE)
-    (worker / "roster.json").write_bytes(sign_roster(first, [the_world().operator]))
+    first = the_world().roster
     load_config(start(worker))
     measured = measured_files(worker, 1)
     changed = {

@@ -153,7 +153,7 @@ def test_sign_shows_every_key_that_a_roster_changes(folder, capsys, monkeypatch,
     mail, world = (folder / saved_as).parent, the_world()
     olga, per, second = world.operator, save_keys(folder, "per-2", "operator").identity, Identity.generate()
     operators = Operator("olga", olga.public), Operator("per", per.public)
-    in_force = replace(world.roster, version=4, previous="0" * 64, operators=operators, operator_threshold=2)
+    in_force = world.next_roster(version=4, previous="0" * 64, operators=operators, operator_threshold=2)
     first, *others = in_force.custodians
     hers = replace(in_force, custodians=(replace(first, hpke=RecipientKey.generate().public), *others))
     if beside == "invented, for one signer":
@@ -182,7 +182,7 @@ def test_sign_compares_with_the_signers_own_copy(folder, capsys, monkeypatch):
     world, mail = the_world(), folder / "mail"
     mail.mkdir()
     (folder / "roster.json").write_bytes(sign_roster(world.roster, [world.operator]))
-    following = replace(world.roster, version=2, previous=world.roster.digest, log_url="https://other.example")
+    following = world.next_roster(log_url="https://other.example")
     (mail / "next.json").write_bytes(sign_roster(following, [world.operator]))
     save_keys(folder, "per-2", "operator")
     shown = refused_at_the_question(monkeypatch, capsys, mail / "next.json", folder / "per-2.key.json")

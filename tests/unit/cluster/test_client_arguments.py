@@ -74,6 +74,12 @@ class WithRegions(FakeCoordinator):
             each.regions.extend(["eu", "DE", "us-east-1", "\x1b[2J"])
         return answer
 
+    def status_message(self):
+        message = super().status_message()
+        for custodian in message.custodians:
+            custodian.described.regions.extend(["eu", "DE", "us-east-1"])
+        return message
+
 
 @pytest.mark.slow
 async def test_submit_takes_ordinary_values(tmp_path, caplog):

@@ -1,4 +1,4 @@
-"""Tests data files with a cluster: which key is requested, the effect of epoch states, and no partial results."""
+"""Tests files under a data key: which key is requested, the effect of epoch states, and no partial results."""
 
 from __future__ import annotations
 
@@ -17,10 +17,9 @@ from keyquorum.aio import AsyncClient
 from keyquorum.cli import run
 from keyquorum.cluster.progress import Progress, Stage
 from keyquorum.data.file import DataFile
-from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.data_file import PREAMBLE_BYTES
-from keyquorum_core.release.key_request import KEY_REQUEST_TYPE, KeyRequest
+from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import PASSPHRASE, FakeCustodian, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving, unreachable
@@ -48,6 +47,9 @@ class Rotating(FakeCoordinator):
         certificate = self.made[epoch]
         return pb.Key(key_id="demo", epoch=epoch, state=self.states[epoch], certificate=certificate, retired_at=retired)
 
+    def committed_epochs(self) -> list[pb.Key]:
+        return [self.message(epoch) for epoch in sorted(self.states)]
+
     def key_message(self, key_id: str, epoch: int = 0) -> pb.Key:
         if epoch and epoch not in self.states:
             known = ", ".join(map(str, sorted(self.states, reverse=True)))
@@ -71,11 +73,15 @@ async def connected(coordinator: Rotating, folder: Path) -> AsyncIterator[AsyncC
             yield client
 
 
+async def encrypt(client: AsyncClient, source: Path | io.BytesIO, sink: Path, **options: Any) -> DataFile:
+    return await client.encrypt("demo", source, sink, classification="personal", data_key=True, **options)
+
+
 async def test_encrypt_rotate_rewrap_decrypt(coordinator: Rotating, tmp_path: Path) -> None:
     source, sealed = tmp_path / "in", tmp_path / "sealed"
     source.write_bytes(b"a very private record" * 1000)
     async with connected(coordinator, tmp_path) as client:
-        made = await client.encrypt("demo", source, sealed, classification="personal", name="cohort")
+        made = await encrypt(client, source, sealed, name="cohort")
         assert (made.header.epoch, made.header.name, made.header.owner, made.rewrap_before) == (1, "cohort", "alice", 0)
         coordinator.rotate()
         old = await client.decrypt(sealed, tmp_path / "one")
@@ -101,22 +107,20 @@ async def test_encrypt_rotate_rewrap_decrypt(coordinator: Rotating, tmp_path: Pa
 async def test_a_rotation_meanwhile_does_not_part_a_file_from_its_epoch(
     coordinator: Rotating, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The header names the epoch of the key that was used, even if a newer epoch appeared after the lookup."""
+    """The header names the epoch of the key that was used, even if the first one was retired during its release."""
     sealed, key_message = tmp_path / "sealed", coordinator.key_message
 
     def rotates(key_id: str, epoch: int = 0) -> pb.Key:
-        found = key_message(key_id, epoch)
-        coordinator.rotate()
-        return found
+        if epoch == max(coordinator.states) == 1:
+            coordinator.rotate()
+        return key_message(key_id, epoch)
 
     async with connected(coordinator, tmp_path) as client:
         monkeypatch.setattr(coordinator, "key_message", rotates)
-        made = await client.encrypt("demo", io.BytesIO(b"kept"), sealed, classification="personal")
+        made = await encrypt(client, io.BytesIO(b"kept"), sealed)
         monkeypatch.undo()
-        asked = KeyRequest.parse(
-            peek_payload(pb.DeriveRequest.FromString(coordinator.seen[-1]).request, KEY_REQUEST_TYPE, "key request")
-        )
-        assert made.header.epoch == asked.epoch == 1
+        asked = peek_request(pb.DeriveRequest.FromString(coordinator.seen[-1]).request).document
+        assert made.header.epoch == asked.epoch == 2
         await client.decrypt(sealed, tmp_path / "out")
     assert (tmp_path / "out").read_bytes() == b"kept"
 
@@ -138,7 +142,7 @@ async def test_an_opened_key_serves_many_files_with_one_release(coordinator: Rot
 async def test_a_destroyed_or_unknown_epoch_says_what_to_do(coordinator: Rotating, tmp_path: Path) -> None:
     sealed = tmp_path / "sealed"
     async with connected(coordinator, tmp_path) as client:
-        await client.encrypt("demo", io.BytesIO(b"gone"), sealed, classification="personal")
+        await encrypt(client, io.BytesIO(b"gone"), sealed)
         coordinator.rotate()
         coordinator.states[1] = "destroyed"
         for attempt in (client.decrypt(sealed, tmp_path / "out"), client.rewrap(sealed)):
@@ -164,15 +168,15 @@ async def test_a_destroyed_or_unknown_epoch_says_what_to_do(coordinator: Rotatin
 async def test_a_file_opens_with_the_custodians_that_its_key_check_needs(coordinator: Rotating, tmp_path: Path) -> None:
     sealed = tmp_path / "sealed"
     async with connected(coordinator, tmp_path) as client:
-        await client.encrypt("demo", io.BytesIO(b"kept"), sealed, classification="personal")
+        await encrypt(client, io.BytesIO(b"kept"), sealed)
         for name in ("ch-1", "de-1"):
             coordinator.down[name] = unreachable(name)
         await client.decrypt(sealed, tmp_path / "out")
-        again = await client.encrypt("demo", io.BytesIO(b"new"), tmp_path / "new", classification="personal")
+        again = await encrypt(client, io.BytesIO(b"new"), tmp_path / "new")
         assert again.confirmed, "the client remembers the key check of a confirmed key"
         coordinator.down["fr-1"] = unreachable("fr-1")
         with pytest.raises(UnavailableError) as caught:
-            await client.encrypt("demo", io.BytesIO(b"new"), tmp_path / "none", classification="personal")
+            await encrypt(client, io.BytesIO(b"new"), tmp_path / "none")
         assert caught.value.reason is Reason.NO_QUORUM
     assert (tmp_path / "out").read_bytes() == b"kept"
     assert not (tmp_path / "none").exists()
@@ -195,7 +199,7 @@ def alone_with(coordinator: Rotating, liar: str, *others: str) -> tuple[FakeCust
 async def unconfirmed(client: AsyncClient, coordinator: Rotating, sealed: Path) -> DataFile:
     """A data file, encrypted while one custodian is down."""
     coordinator.down["is-1"] = unreachable("is-1")
-    made = await client.encrypt("demo", io.BytesIO(SIZE), sealed, classification="personal")
+    made = await encrypt(client, io.BytesIO(SIZE), sealed)
     assert (made.confirmed, made.missing, made.doubt) == (False, ("is-1",), "is-1 did not answer")
     return made
 
@@ -243,7 +247,7 @@ async def test_a_file_opens_later_whichever_side_lied(coordinator: Rotating, tmp
     async with connected(coordinator, tmp_path) as client:
         for name in liars:
             custodians[name].twisted = {1: frozenset([disputed])}
-        made = await client.encrypt("demo", io.BytesIO(SIZE), sealed, classification="personal")
+        made = await encrypt(client, io.BytesIO(SIZE), sealed)
         assert (made.confirmed, made.missing) == (False, ())
         assert "contradict each other" in made.doubt
         await client.decrypt(sealed, tmp_path / "one")
@@ -266,7 +270,7 @@ async def test_a_key_made_of_lies_that_are_not_repeated_means_to_encrypt_again(
     sealed = tmp_path / "sealed"
     async with connected(coordinator, tmp_path) as client:
         liar.twisted = {1: alone}
-        assert not (await client.encrypt("demo", io.BytesIO(SIZE), sealed, classification="personal")).confirmed
+        assert not (await encrypt(client, io.BytesIO(SIZE), sealed)).confirmed
         before = sealed.read_bytes()
         coordinator.down.clear()
         liar.twisted = {}
@@ -287,7 +291,7 @@ async def test_a_key_made_of_lies_that_are_not_repeated_means_to_encrypt_again(
 async def test_rewrapping_to_an_unconfirmed_key_keeps_the_way_back(coordinator: Rotating, tmp_path: Path) -> None:
     sealed = tmp_path / "sealed"
     async with connected(coordinator, tmp_path) as client:
-        assert (await client.encrypt("demo", io.BytesIO(SIZE), sealed, classification="personal")).confirmed
+        assert (await encrypt(client, io.BytesIO(SIZE), sealed)).confirmed
         coordinator.rotate()
         liar, alone = alone_with(coordinator, "ch-1", "de-1", "fr-1")
         liar.twisted = {2: alone}
@@ -310,7 +314,7 @@ async def test_each_key_request_names_a_new_recipient(coordinator: Rotating, tmp
         for _ in range(2):
             await client.derive_key("data", "files", key="demo", classification="personal")
     asked = [pb.DeriveRequest.FromString(each).request for each in coordinator.seen]
-    keys = {KeyRequest.parse(peek_payload(each, KEY_REQUEST_TYPE, "key request")).owner_hpke for each in asked}
+    keys = {peek_request(each).document.owner_hpke for each in asked}
     assert len(keys | {coordinator.world.owner_recipient.public}) == 3
 
 
@@ -345,11 +349,7 @@ async def test_an_interrupt_leaves_nothing_behind(coordinator: Rotating, tmp_pat
             go_on.wait(30)
 
     async with connected(coordinator, tmp_path) as client:
-        task = asyncio.ensure_future(
-            client.encrypt(
-                "demo", io.BytesIO(bytes(3_000_000)), tmp_path / "out", classification="personal", progress=report
-            )
-        )
+        task = asyncio.ensure_future(encrypt(client, io.BytesIO(bytes(3_000_000)), tmp_path / "out", progress=report))
         await asyncio.to_thread(begun.wait, 30)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -25,6 +25,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.attachments import PRIVATE
 from keyquorum_core.job.manifest import Resources, open_opening
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import PASSPHRASE, World, job_folder, the_world
@@ -58,8 +59,9 @@ async def test_a_folder_becomes_a_committed_job(coordinator: FakeCoordinator, tm
         assert (await client.job(submitted.id)).final
         assert [job.id for job in await client.jobs()] == [submitted.id]
     record = coordinator.jobs[submitted.id]
-    assert {each.name for each in record.manifest.subjects} == {"main.py", "data/input.bin"}
-    assert record.manifest.entrypoint == ("python", "main.py")
+    assert {each.name for each in submitted.job.manifest.subjects} == {"main.py", "data/input.bin"}
+    assert submitted.job.manifest.entrypoint == ("python", "main.py")
+    assert [subject.name for subject in record.manifest.subjects] == [PRIVATE]
     opening = open_opening(record.opening, coordinator.world.owner.public, submitted.id)
     assert opening.confirmed
     assert opening.bundle_sha256 == hashlib.sha256(record.artifacts["bundle"]).hexdigest()
@@ -80,6 +82,7 @@ async def test_arguments_go_before_what_the_folder_says(coordinator: FakeCoordin
             entrypoint=["python", "-m", "main"],
             resources=resources,
             not_after=end,
+            private=False,
         )
     manifest = coordinator.jobs[submitted.id].manifest
     assert (manifest.classification, manifest.regions) == ("secret", ("CH", "us-east-1"))
@@ -138,10 +141,10 @@ async def test_a_silent_custodian_costs_no_more_than_the_grace(coordinator: Fake
     assert not submitted.confirmed
 
 
-async def test_three_down_of_five_is_a_clear_refusal_that_names_them(
+async def test_three_of_five_that_fail_during_the_release_are_named_in_the_refusal(
     coordinator: FakeCoordinator, tmp_path: Path
 ) -> None:
-    coordinator.down = {name: unreachable(name) for name in ("ch-1", "de-2", "is-1")}
+    coordinator.refusing = {name: unreachable(name) for name in ("ch-1", "de-2", "is-1")}
     async with connected(coordinator, tmp_path) as client:
         with pytest.raises(UnavailableError) as caught:
             await client.submit(job_folder(tmp_path / "job"), key="demo")
@@ -153,7 +156,7 @@ async def test_three_down_of_five_is_a_clear_refusal_that_names_them(
 async def test_when_all_custodians_refuse_for_one_reason_that_is_the_reason(
     coordinator: FakeCoordinator, tmp_path: Path
 ) -> None:
-    coordinator.down = {
+    coordinator.refusing = {
         name: RefusedError(Reason.UNKNOWN_OWNER, "no such owner", details={"custodian": name})
         for name in coordinator.world.custodians
     }

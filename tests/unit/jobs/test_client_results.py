@@ -138,11 +138,12 @@ async def test_without_kept_key_and_custodians_the_error_names_them(
     async with connected(coordinator, tmp_path) as client:
         job = await client.submit(job_folder(tmp_path / "job"), key="demo")
         (tmp_path / "profile" / "state" / "jobs" / f"{job.id}.sealed").unlink()
-        coordinator.down = {
+        coordinator.refusing = {
             name: RefusedError(Reason.EXPIRED, "the manifest has expired") for name in coordinator.world.custodians
         }
         with pytest.raises(RefusedError) as expired:
             await client.result(job.id)
+        coordinator.refusing = {}
         coordinator.down = {name: unreachable(name) for name in ("ch-1", "de-1", "de-2")}
         with pytest.raises(UnavailableError) as lacking:
             await client.result(job.id)
@@ -263,25 +264,14 @@ async def test_small_artifacts_need_no_calls_of_their_own(world: World, tmp_path
     downloads = []
 
     class Enclosing(FakeCoordinator):
-        async def Submit(self, request, context):
-            answer = await super().Submit(request, context)
-            answer.small_bytes = 65536
-            return answer
-
         async def Commit(self, request, context):
-            job = self.jobs[request.job_id]
-            if way != "of an earlier release":
-                job.artifacts["bundle"] = bytearray(request.bundle)
-            elif "bundle" not in job.complete:
+            if way == "of an earlier release" and "bundle" not in self.jobs[request.job_id].complete:
                 raise StateError(Reason.STATE, "the bundle is not complete")
             return await super().Commit(request, context)
 
-        async def GetOutcome(self, request, context):
-            answer = await super().GetOutcome(request, context)
-            for kind in request.small if way != "of an earlier release" else ():
-                data = bytes(self.artifact(self.jobs[request.job_id], kind))
-                answer.artifacts[kind] = data[::-1] if way == "spoiling" else data
-            return answer
+        def enclosed(self, job, kinds):
+            artifacts = {} if way == "of an earlier release" else super().enclosed(job, kinds)
+            return {kind: data[::-1] if way == "spoiling" else data for kind, data in artifacts.items()}
 
         async def Download(self, request, context):
             downloads.append(request.kind)

@@ -177,11 +177,11 @@ async def test_a_file_that_changes_during_the_submit_is_refused(tmp_path, size, 
     file = job_folder(tmp_path / "job", {"data": bytes(size)}) / "data"
 
     class Slow(FakeCoordinator):
-        async def Stat(self, request, context):
+        async def Submit(self, request, context):
             file.write_bytes(b"x" * (size + (change == "longer") - (change == "shorter")))
             if change == "deleted":
                 file.unlink()
-            return await super().Stat(request, context)
+            return await super().Submit(request, context)
 
     async with deceived(Slow(the_world().honest()), tmp_path) as client:
         with pytest.raises(keyquorum.KeyquorumError, match=r"data (changed|can't be read)") as caught:

@@ -12,6 +12,7 @@ import pytest
 import keyquorum
 from keyquorum.jobs.methods import TRANSFERS
 from keyquorum_core.errors import RETRY_AFTER, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.tls.certificates import self_signed
@@ -50,7 +51,11 @@ async def test_simultaneous_submits_queue_and_come_back_when_the_coordinator_say
 
 
 async def test_every_call_of_a_job_survives_a_polite_stop(tmp_path):
-    coordinator = FakeCoordinator(the_world().honest())
+    class EnclosesNothing(FakeCoordinator):
+        def enclosed(self, job, kinds):
+            return {}
+
+    coordinator = EnclosesNothing(the_world().honest())
     streams = {"Open", "Watch", "Download", "GetTelemetry"}
     left = streams | {"Describe", "Get", "Submit", "Upload", "Commit", "GetOutcome", "Delete"}
 
@@ -74,7 +79,7 @@ async def test_every_call_of_a_job_survives_a_polite_stop(tmp_path):
     for name in left:
         setattr(coordinator, name, stopping_once(name, getattr(coordinator, name)))
     async with deceived(coordinator, tmp_path) as client:
-        job = await submit(client, tmp_path)
+        job = await client.submit(job_folder(tmp_path / "job", {"main.py": bytes(SMALL_BYTES)}), key="demo")
         async with client.result(job) as result:
             assert result.log == b"ran\n"
         await client.telemetry(job)
@@ -114,7 +119,7 @@ async def test_a_running_client_trusts_the_certificate_in_the_roster_that_it_has
 ):
     world, tls = the_world().honest(), self_signed(CLUSTER, "coordinator", COORDINATOR, now=int(time.time()))
     roots = (*world.roster.coordinator_tls, tls.certificate.decode())
-    following = replace(world.roster, version=2, previous=world.roster.digest, coordinator_tls=roots)
+    following = world.next_roster(coordinator_tls=roots)
     before, after = FakeCoordinator(world), FakeCoordinator(replace(world, coordinator_tls=tls))
     after.jobs = before.jobs
     if not writable:

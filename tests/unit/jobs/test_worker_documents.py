@@ -36,7 +36,7 @@ def world() -> World:
 
 def successor(world: World) -> Roster:
     """What the worker pins by now: four of five."""
-    return replace(world.roster, version=2, previous=world.roster.digest, quorum={"at_least": 4})
+    return world.next_roster(quorum={"at_least": 4})
 
 
 def plan(world: World, **changes: object) -> CeremonyPlan:
@@ -74,15 +74,17 @@ def test_the_epochs_own_rule_is_what_answers_are_combined_by(world: World, job: 
     assert documents.rules.quorum != pinned.quorum_of()
     assert documents.rules.terms == LeaseTerms(3600, 1800)
     job.ClearField("certificate")
-    documents = open_documents(job, pinned, int(time.time()))
-    assert (documents.rules.quorum, documents.rules.terms) == (pinned.quorum_of(), None)
+    with pytest.raises(KeyquorumError, match="sent no certificate") as caught:
+        open_documents(job, pinned, int(time.time()))
+    assert caught.value.reason is Reason.UNAVAILABLE
 
 
-def test_a_certificate_under_a_later_roster_than_the_pinned_one_is_done_without(world: World, job: pb.Job) -> None:
-    later = replace(world.roster, version=2, previous=world.roster.digest)
+def test_a_certificate_under_a_later_roster_than_the_pinned_one_awaits_confirmation(world: World, job: pb.Job) -> None:
+    later = world.next_roster()
     job.certificate = world.certify(plan(world, roster_digest=later.digest))
     documents = open_documents(job, world.roster, int(time.time()))
-    assert (documents.rules.quorum, documents.rules.terms) == (world.quorum, None)
+    assert (documents.rules.quorum, documents.rules.signed_under) == (world.quorum, None)
+    assert documents.rules.epoch is not None
 
 
 @pytest.mark.slow

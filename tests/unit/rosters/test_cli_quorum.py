@@ -308,7 +308,7 @@ async def test_refusals_of_all_custodians_reach_the_user_with_names(
     world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     coordinator = FakeCoordinator(world)
-    coordinator.down = {name: RefusedError(Reason.QUOTA, "too many this hour") for name in world.custodians}
+    coordinator.refusing = {name: RefusedError(Reason.QUOTA, "too many this hour") for name in world.custodians}
     folder = job_folder(tmp_path / "job")
     assert await command(coordinator, tmp_path, ["job", "submit", str(folder), "--key", "demo", "--json"]) == [1]
     error = json.loads(capsys.readouterr().out)["error"]

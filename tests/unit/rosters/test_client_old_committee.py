@@ -35,7 +35,7 @@ async def ended(world: World, folder: Path) -> tuple[str, OutcomeBytes]:
 async def test_receipts_count_by_the_committee_that_the_epoch_was_made_for(world: World, tmp_path: Path) -> None:
     job, outcome = await ended(world, tmp_path)
     others = tuple(replace(each, identity=Identity.generate().public) for each in world.roster.custodians)
-    pinned = replace(world.roster, version=2, previous=world.roster.digest, custodians=others)
+    pinned = world.next_roster(custodians=others)
 
     def verify(quorum: Quorum, roster: Roster) -> VerifiedOutcome:
         return verify_outcome(

@@ -26,7 +26,7 @@ NOW = int(time.time())
 def next_roster(current: Roster = WORLD.roster, **changes: Any) -> Roster:
     """``per`` in the place of ``oscar``."""
     members = {"version": current.version + 1, "previous": current.digest, "operators": (Operator("per", PER.public),)}
-    return replace(current, **{**members, **changes})  # type: ignore[arg-type]
+    return replace(current, first_roster=current.cluster_id, **{**members, **changes})  # type: ignore[arg-type]
 
 
 @pytest.fixture

@@ -47,13 +47,13 @@ Change = Callable[[pb.ClusterStatusResponse], None]
 
 
 class Says(FakeCoordinator):
-    """A coordinator whose cluster status a test can change."""
+    """A coordinator whose cluster status a test can change. The custodians sign the changed descriptions."""
 
     change: Change = staticmethod(lambda message: None)
     asked_for_epochs = 0
 
-    async def Status(self, request: pb.ClusterStatusRequest, context: Any) -> pb.ClusterStatusResponse:
-        message = await super().Status(request, context)
+    def status_message(self) -> pb.ClusterStatusResponse:
+        message = super().status_message()
         self.change(message)
         return message
 
@@ -87,13 +87,13 @@ async def test_a_rotation_that_is_an_hour_late_is_a_finding(world, tmp_path, aft
     assert found.get("rotation of demo", "").endswith("keyquorum key rotate demo") is late
 
 
-async def test_a_whole_cluster_is_healthy_and_certificates_are_fetched_once(world: World, tmp_path: Path) -> None:
+async def test_a_whole_cluster_is_healthy_and_no_certificate_is_fetched(world: World, tmp_path: Path) -> None:
     async with cluster(world, tmp_path, rotate_after_seconds=86400) as (coordinator, client):
         status = await client.status()
         again = await client.status()
     assert status.healthy
     assert again.keys == status.keys
-    assert coordinator.asked_for_epochs == 1
+    assert coordinator.asked_for_epochs == 0
     # The test's roster is short-lived: nothing else is found.
     assert [each.about for each in status.findings] == ["roster"]
     assert status.findings[0].text.startswith("expires in ")
@@ -113,9 +113,12 @@ async def test_a_whole_cluster_is_healthy_and_certificates_are_fetched_once(worl
 async def test_verified_certificates_are_remembered_for_the_next_command_as_long_as_the_roster_is_the_same(
     world: World, tmp_path: Path
 ) -> None:
-    async with cluster(world, tmp_path) as (_, client):
+    async with cluster(world, tmp_path) as (coordinator, client):
+        coordinator.change = _unlisted
+        await client.status()
         status = await client.status()
         profile = client.profile
+    assert coordinator.asked_for_epochs == 1
     (key,) = status.keys
     assert key.record is not None
     assert VerifiedEpochs(profile) == {key.record.certificate_sha256: key.record}
@@ -163,8 +166,10 @@ def _stale(message: pb.ClusterStatusResponse) -> None:
     custodian(message, "ch-1").described.ClearField("keys")
 
 
-def _not_yet(message: pb.ClusterStatusResponse) -> None:
-    custodian(message, "ch-1").described.ClearField("keys")
+def _unlisted(message: pb.ClusterStatusResponse) -> None:
+    """No custodian lists the epoch, so the client needs its certificate."""
+    for status in message.custodians:
+        status.described.ClearField("keys")
 
 
 def _other(message: pb.ClusterStatusResponse) -> None:
@@ -188,7 +193,6 @@ def _unmentioned(message: pb.ClusterStatusResponse) -> None:
         (_unapproved, "restored from a backup, and waits for its admin's approval"),
         (_open, "paused after repeated failures"),
         (_stale, "stale: it has no seeds of this epoch"),
-        (_not_yet, "no report since this epoch was made"),
         (_other, "it has another certificate of this epoch"),
         (_unmentioned, "unreachable"),
     ],
@@ -196,7 +200,7 @@ def _unmentioned(message: pb.ClusterStatusResponse) -> None:
 async def test_a_custodian_that_would_not_serve_the_key_is_not_counted(
     world: World, tmp_path: Path, change: Change, why: str
 ) -> None:
-    async with cluster(world, tmp_path, made=0 if change is _not_yet else 60) as (coordinator, client):
+    async with cluster(world, tmp_path) as (coordinator, client):
         coordinator.change = change
         status = await client.status()
     (key,) = status.keys
@@ -242,24 +246,29 @@ async def test_a_key_without_a_quorum_is_critical_and_a_canary_is_not(world: Wor
     assert lost.findings[0].critical
     assert (last.state, last.cause) == ("degraded", "ch-1 and de-1 are unreachable")
     assert lost.headline == "failing: no quorum, because ch-1, de-1 and de-2 are unreachable"
-    assert [finding.about for finding in retired.findings if finding.critical] == ["custodians", "demo epoch 1"]
+    critical = [finding.about for finding in retired.findings if finding.critical]
+    assert critical == ["custodians", "demo epoch 1", "key demo"]
     async with cluster(world, tmp_path / "canary", canary=True) as (coordinator, client):
         coordinator.down = gone("ch-1", "de-1", "de-2")
         assert [finding.about for finding in (await client.status()).findings if finding.critical] == ["custodians"]
 
 
 async def test_a_certificate_that_does_not_verify_is_critical(world: World, tmp_path: Path) -> None:
+    def invent(message: pb.ClusterStatusResponse) -> None:
+        _unlisted(message)
+        message.epochs[0].certificate_digest = "ab" * 32
+
     async with cluster(world, tmp_path) as (coordinator, client):
-        coordinator.change = lambda message: setattr(message.epochs[0], "certificate_digest", "ab" * 32)
+        coordinator.change = invent
         status = await client.status()
     assert not status.healthy
     assert "no certificate" in texts(status)["demo epoch 1 !"]
     async with cluster(world, tmp_path / "other") as (coordinator, client):
-        forged = coordinator.certificates["demo"]
-        coordinator.certificates["demo"] = forged.replace(b'"sig":"', b'"sig":"AAAA', 1)
+        coordinator.change = _unlisted
+        coordinator.certificates["demo"] = world.certify(plan(world), signers=["ch-1", "de-1"])
         status = await client.status()
     assert not status.healthy
-    assert "demo epoch 1 !" in texts(status)
+    assert "sign" in texts(status)["demo epoch 1 !"]
 
 
 async def test_two_rosters_of_one_version_are_named_with_the_way_out(world: World, tmp_path: Path) -> None:
@@ -340,7 +349,7 @@ async def test_the_command_exits_by_what_it_finds_and_says_what_people_need(
         status, shown = await command()
         assert status == 0
         assert "any 2; any 1 jurisdiction" in shown
-        assert "The coordinator reported" in shown
+        assert "Custodians have just signed their states" in shown
         coordinator.down = gone("ch-1", "de-1", "fr-1")
         status, shown = await command()
         assert (status, "NO QUORUM" in shown, "no quorum without ch-1" in shown) == (1, True, True)
@@ -406,8 +415,6 @@ async def test_epochs_that_did_not_change_are_not_needed_again(world: World, tmp
     def short(message: pb.ClusterStatusResponse) -> None:
         full(message)
         message.ClearField("epochs")
-        for each in message.custodians:
-            each.described.ClearField("keys")
 
     def short_and_sealed(message: pb.ClusterStatusResponse) -> None:
         short(message)
@@ -472,10 +479,10 @@ async def test_what_several_custodians_say_is_shown_once(world: World, tmp_path:
     said = [(first, "a transfer waits"), (second, "a full disk"), (third, "a transfer waits"), ("demo", "a full disk")]
     shown = io.StringIO()
     Console(file=shown, width=200).print(view(replace(status, findings=tuple(Finding(False, *each) for each in said))))
-    assert [line for line in shown.getvalue().splitlines() if line.startswith("· ")] == [
-        f"· {first}, {third}: a transfer waits",
-        f"· {second}: a full disk",
-        "· demo: a full disk",
+    assert [line for line in shown.getvalue().splitlines() if line.startswith("·* ")] == [
+        f"·* {first}, {third}: a transfer waits",
+        f"·* {second}: a full disk",
+        "·* demo: a full disk",
     ]
 
 

@@ -162,14 +162,14 @@ async def test_what_is_watched_is_redrawn_in_place_and_the_terminal_is_as_it_was
             assert (seen.terminal.alternate, seen.terminal.hidden) == (True, True)
             coordinator.down = gone("ch-1", "de-1", "fr-1")
             # A read can end in the middle of a frame, so each wait names the whole state.
-            text = await seen.until(lambda text: "NO QUORUM" in text and "every key has a quorum" not in text)
+            text = await seen.until(lambda text: "NO QUORUM" in text and "everything can be released" not in text)
             assert text.count("custodian  ") == 1  # drawn over what was there, not below it
             coordinator.down = {}
-            await seen.until(lambda text: "every key has a quorum" in text and "NO QUORUM" not in text)
+            await seen.until(lambda text: "everything can be released" in text and "NO QUORUM" not in text)
         # The last known state stays below the new message.
-        await seen.until(lambda text: "no new status since" in text and "every key has a quorum" in text)
+        await seen.until(lambda text: "no new status since" in text and "everything can be released" in text)
         seen.process.send_signal(signal.SIGINT)
         assert await asyncio.wait_for(seen.process.wait(), 20) == 0
-        text = await seen.until(lambda text: "The coordinator reported" in " ".join(text.split()))
+        text = await seen.until(lambda text: "Custodians have just signed their states" in " ".join(text.split()))
         assert (seen.terminal.alternate, seen.terminal.hidden) == (False, False)
         assert "Traceback" not in text
