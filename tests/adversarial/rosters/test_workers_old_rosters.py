@@ -18,7 +18,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import Card
-from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.guest.folder import make_folder
 from keyquorum_gpu_worker.guest.volume import Volume
