@@ -63,7 +63,7 @@ async def test_a_write_that_is_stored_during_complete_damages_nothing(store, mon
 
 @pytest.fixture
 def team(running, monkeypatch):
-    """Alice's list, in place of the custodians' statement."""
+    """Alice's list, in place of the custodians' statements about it and about lost history."""
     end = int(time.time()) + 3600
     bob = Delegation(name="bob", actions=tuple(sorted(ACTIONS)), not_after=end, nonce="0" * 32, fingerprint="b" * 64)
     listed = SimpleNamespace(owner="alice", identity=HEADER.signer, delegations=[bob])
@@ -71,7 +71,9 @@ def team(running, monkeypatch):
     async def of(name, doubted=False):
         return listed
 
-    monkeypatch.setattr(running.server.withdrawals.teams, "of", of)
+    teams = running.server.withdrawals.teams
+    monkeypatch.setattr(teams, "of", of)
+    monkeypatch.setattr(teams, "require_after_loss", AsyncMock(spec=teams.require_after_loss))
     monkeypatch.setattr(guard, "_RECHECK_SECONDS", 0.05)
     return listed
 
@@ -91,7 +93,7 @@ async def test_an_open_write_ends_with_its_delegation(running, store, team, monk
     held = DataStoreStub(running.caller("owner", "bob").channel).Write(metadata=FOR_ALICE)
     for piece in pieces(0, FALSE):
         await held.write(piece)
-    await admitted.wait()
+    await asyncio.wait_for(admitted.wait(), 30)
     team.delegations = [replace(team.delegations[0], **change)]
     await asyncio.sleep(0.1)
     await held.done_writing()
