@@ -75,7 +75,7 @@ class Ledger:
     def newest(self, topic):
         return self._topics.get(topic)
 
-    decided = has = newest
+    committed = has = newest
 
 
 @cache
