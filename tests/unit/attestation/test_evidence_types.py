@@ -15,7 +15,7 @@ from keyquorum_core.evidence_types import EVIDENCE_TYPES
 
 ROOT = Path(__file__).parents[3]
 TOY = ROOT / "tests/support/toy_evidence"
-LINE = '        "toy": Entry("toy", {"toy": r"[0-9a-f]{16}"}),\n'
+LINE = '        "toy": EvidenceTypeEntry("toy", {"toy": r"[0-9a-f]{16}"}),\n'
 NAMES = ("name", "cluster", "coordinator", "coordinator_name", "roster", "operators", "tls_certificate", "tls_key")
 
 
