@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar
 
 _CANCEL_AGAIN_SECONDS: Final = 2.0
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 
 async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
@@ -30,7 +31,7 @@ async def to_the_end(work: Coroutine[Any, Any, T]) -> T:
     return await asyncio.shield(task)
 
 
-async def end_tasks(tasks: Iterable[asyncio.Task[object]]) -> None:
+async def end_tasks(tasks: Iterable[asyncio.Future[Any]]) -> None:
     """Cancel the tasks, and wait until they have ended. Their errors are ignored.
 
     A library can turn a cancellation into an error, after which a loop would try again. So this cancels repeatedly."""
@@ -53,5 +54,14 @@ async def meanwhile(work: Coroutine[Any, Any, T]) -> AsyncIterator[asyncio.Task[
     task = asyncio.create_task(work)
     try:
         yield task
+    finally:
+        await end_tasks([task])
+
+
+async def together(first: Awaitable[T], second: Awaitable[U]) -> tuple[T, U]:
+    """Await both at the same time. Errors are raised as if ``second`` had been awaited after ``first``."""
+    task = asyncio.ensure_future(second)
+    try:
+        return await first, await task
     finally:
         await end_tasks([task])

@@ -57,6 +57,7 @@ from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import ANY_ROLE, AuthenticatedPeer, peer_of
 from keyquorum_runtime.rpc.paging import fill_page
 from keyquorum_runtime.rpc.read_ahead import ahead
+from keyquorum_runtime.waiting import together
 
 _ROWS: Final = 64  # read at a time, because one certificate can have megabytes
 _CEREMONIES: Final = 1000
@@ -179,9 +180,11 @@ class ClusterService(rpc.ClusterServicer):
         self, request: pb.CheckClassificationRequest, context: Context
     ) -> pb.CheckClassificationResponse:
         fanout = self._job_requests.fanout
-        known = await check_classification(fanout, request.classification)
-        is_untried = bool(request.header) and not await try_header(fanout, request.header)
-        return pb.CheckClassificationResponse(known=known, header_untried=is_untried)
+        checking = check_classification(fanout, request.classification)
+        if not request.header:
+            return pb.CheckClassificationResponse(known=await checking)
+        known, is_tried = await together(checking, try_header(fanout, request.header))
+        return pb.CheckClassificationResponse(known=known, header_untried=not is_tried)
 
     async def GetEvidence(self, request: pb.GetEvidenceRequest, context: Context) -> pb.GetEvidenceResponse:
         check(SHA256_HEX, request.sha256, "digest of evidence")

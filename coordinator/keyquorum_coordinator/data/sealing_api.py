@@ -8,6 +8,7 @@ from keyquorum_coordinator.admin.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.api.requests.jobs import JobRequests
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
+from keyquorum_coordinator.sharing.grants import GRANTS_PER_PAGE
 from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check, within
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
@@ -55,6 +56,7 @@ class SealingService(rpc.SealingServicer):
         answer = pb.ListGrantsResponse()
         for grant, owner, name, revoked in await self._grants.page(peer_of(context).name, request.after):
             answer.grants.add(grant=grant, owner=owner, name=name, revoked=revoked)
+        answer.is_last = len(answer.grants) < GRANTS_PER_PAGE
         return answer
 
     async def RevokeGrant(self, request: RevokeGrantRequest, context: _Context) -> pb.RevokeGrantResponse:

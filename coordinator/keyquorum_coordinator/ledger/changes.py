@@ -41,6 +41,7 @@ from keyquorum_runtime.system.logs import logger
 _ANSWER_SECONDS: Final = 5.0
 _SMALL: Final = 1 << 16
 _LOOK_UP_SECONDS: Final = 0.25
+_LONGEST_ROUND_TRIP_SECONDS: Final = 0.75
 _STATUS_SECONDS: Final = 2.0
 _SETTLE_PAUSES: Final = (0.0, 0.1, 0.5, 1.5)
 _SETTLE_OFFERS_SECONDS: Final = 2.0
@@ -209,10 +210,13 @@ class ChangeRecorder:
                 answer.problems[link.id] = from_rpc_error(error, f"custodian {link.id}").message
 
         spared = self._fanout.beyond() if quorum_only else ()
-        waiting = {asyncio.create_task(ask(link)) for link in self._fanout.links.values() if link.id not in spared}
+        asked = [link for link in self._fanout.links.values() if link.id not in spared]
+        grace = _LOOK_UP_SECONDS if urgent or question.keys else _STATUS_SECONDS if question.status else None
+        if grace and spared:  # a quorum on other continents is far away, but it does not hang
+            grace += min(max(link.latency.mean for link in asked), _LONGEST_ROUND_TRIP_SECONDS)
+        waiting = {asyncio.create_task(ask(link)) for link in asked}
         try:
             while waiting:
-                grace = _LOOK_UP_SECONDS if urgent or question.keys else _STATUS_SECONDS if question.status else None
                 _, waiting = await asyncio.wait(waiting, timeout=grace)
                 if waiting and (spared or await self._is_enough(question, answer)):
                     break

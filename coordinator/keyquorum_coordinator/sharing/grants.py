@@ -25,7 +25,7 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 
 _MAX_GRANTS: Final = 10_000  # of each owner
 _KEPT_SECONDS: Final = 30 * 86400  # after a grant has ended
-_PAGE: Final = 50
+GRANTS_PER_PAGE: Final = 50
 _CheckSigner = Callable[[PublicIdentity, PublicIdentity | None], Awaitable[None]]
 
 
@@ -122,7 +122,7 @@ class Grants:
             .outerjoin(DataSetRow, DataSetRow.digest == GrantRow.data_sha256)
             .where(or_(GrantRow.owner == caller, GrantRow.grantee == caller), GrantRow.grant_id > after)
             .order_by(GrantRow.grant_id)
-            .limit(_PAGE)
+            .limit(GRANTS_PER_PAGE)
         )
         rows = await self._database.read(lambda session: session.execute(query).all())
         return [(envelope, owner, name, revoked) for envelope, owner, name, revoked in rows]

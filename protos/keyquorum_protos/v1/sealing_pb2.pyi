@@ -185,6 +185,9 @@ class ListGrantsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     GRANTS_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
+    is_last: _builtins.bool
+    """No grant follows this page. Coordinators before release 0.5 never set this."""
     @_builtins.property
     def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredGrant]:
         """Sorted by id. Empty after the last one."""
@@ -193,10 +196,11 @@ class ListGrantsResponse(_message.Message):
         self,
         *,
         grants: _abc.Iterable[Global___StoredGrant] | None = ...,
+        is_last: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "is_last", b"is_last"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
