@@ -16,6 +16,7 @@ from keyquorum.admin.documents.lineage import Lineage
 from keyquorum.admin.proposals.commands import plan
 from keyquorum.admin.proposals.completion import Completion
 from keyquorum.admin.revocations.lists import HeldRevocations, successor
+from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, open_bundle, sign_bundle
@@ -89,7 +90,10 @@ def test_a_change_whose_predecessor_is_withheld_is_not_called_failed(scene, monk
         agree(scene, owners=owners, classifications=["research", "medical"])
         withheld.append(scene.board.register.accepted[MEMBERS])
     olga = scene.inbox("olga")
-    error = refused(Reason.ROLLBACK, Completion(olga, withheld[1:]).documents)
+    serving = Mock(spec=ClusterStatus, custodians=(), roster_pinned=True)
+    monkeypatch.setattr("keyquorum.admin.proposals.completion.as_operator", lambda *_: serving)
+    assert "the custodians' decision on" in Completion(olga, withheld[1:]).documents()
+    error = refused(Reason.ROLLBACK, Completion(olga, withheld[1:], predecessor_seconds=0).documents)
     note = olga.item(withheld[1].digest).changes[0]
     for each in withheld:
         scene.enter(each.envelope)

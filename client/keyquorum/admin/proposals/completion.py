@@ -37,6 +37,7 @@ CONSENT: Final = "your --yes"
 """What is awaited if a ceremony is due, and the command may not order it."""
 _FOLLOW_SECONDS: Final = 120
 _SETTLE_SECONDS: Final = 60
+_PREDECESSOR_SECONDS: Final = 60
 _TEMPORARY: Final = Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.LEDGER_UNWITNESSED
 _APPROVE: Final = "keyquorum-custodian approve"
 
@@ -126,7 +127,8 @@ class Completion:
 
     All progress is kept by the cluster, so another operator can continue. ``unconfirmed`` are the documents that the
     plan has left alone, although the custodians did not confirm them. ``absent`` are the slots that it has taken for
-    empty, also without their confirmation.
+    empty, also without their confirmation. A document waits ``predecessor_seconds`` for its predecessor to enter the
+    ledger.
     """
 
     def __init__(
@@ -135,11 +137,15 @@ class Completion:
         documents: Sequence[Document],
         unconfirmed: Sequence[Document] = (),
         absent: Sequence[str] = (),
+        *,
+        predecessor_seconds: float = _PREDECESSOR_SECONDS,
     ) -> None:
         self._inbox = inbox
         self._documents = documents
         self._unconfirmed = unconfirmed
         self._absent = absent
+        self._predecessor_seconds = predecessor_seconds
+        self._lacks_predecessor_since: dict[str, float] = {}
         self._ordered: dict[KeyStep, tuple[str, float]] = {}
         self._failed: dict[str, KeyquorumError] = {}
         self._needs_threshold: set[KeyStep] = set()
@@ -218,6 +224,14 @@ class Completion:
         who = f"{missing} of " * (missing < len(names)) + ", ".join(names)
         return f"the other operators must run `keyquorum sign`: {who}" if missing else ""
 
+    def _awaits_predecessor(self, change: Document, view: OperatorView) -> bool:
+        """After an outage or a new roster, the coordinator enters the versions that have waited one after the other."""
+        newest = (view.in_ledger or {}).get(change.slot)
+        if not change.replaces or (newest is not None and newest.version >= change.version - 1):
+            return False
+        since = self._lacks_predecessor_since.setdefault(change.digest, time.monotonic())
+        return time.monotonic() - since < self._predecessor_seconds
+
     def _not_in_use(self, view: OperatorView) -> str:
         newest = view.register.chain[-1]
         documents = {each.digest: each for each in (newest, *self._documents, *self._unconfirmed)}
@@ -238,6 +252,7 @@ class Completion:
                 each.kind != ROSTER
                 and not RequiredOutcome.LEDGER.is_met_by(outcomes[each.digest])
                 and view.is_stale(each)
+                and not self._awaits_predecessor(each, view)
             ):
                 # This is not the outcome "failed": the coordinator could withhold its predecessor, and enter both.
                 raise RefusedError(
