@@ -4,6 +4,7 @@
 - ``key_release``: asks the custodians for a key
 - ``recipients``: makes the keys to which custodians seal their answers
 - ``keys``: lists keys, and verifies their certificates
+- ``presumed_epochs``: sends a request while the custodians confirm its epoch
 - ``held_epochs``: completes lists of keys and epochs from the custodians' own
 - ``backup_cover``: whether the custodians' backups have an epoch
 - ``changes``: enters changes in the ledger, and reads what is in force

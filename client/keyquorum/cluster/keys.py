@@ -209,6 +209,12 @@ class KeyStates:
         """Whether the present custodians must vouch for the epoch, because it has another committee or rule."""
         return known.quorum != self._profile.quorum
 
+    def may_be_presumed(self, claimed: KeyRecord) -> bool:
+        """Whether requests under this epoch may be sent while the custodians are still asked to confirm it."""
+        return not may_be_older(claimed, self._profile) and same_committee(
+            self._profile.roster_of(claimed.roster_digest), self._profile.roster
+        )
+
     async def of_present_committee(self, connection: ClientConnection, key_id: str, epoch: int) -> KeyRecord | None:
         """The epoch, if the present committee has made it. No custodian is asked, so its state is not verified."""
         profile = self._profile
@@ -297,17 +303,25 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
 
 
 async def get_key(
-    connection: ClientConnection, profile: Profile, key_id: str, epoch: int | None = None, *, quorum_first: bool = False
+    connection: ClientConnection,
+    profile: Profile,
+    key_id: str,
+    epoch: int | None = None,
+    *,
+    quorum_first: bool = False,
+    claimed: KeyRecord | None = None,
 ) -> KeyRecord:
     """One epoch of a key, by default the newest, as a quorum of custodians states it.
 
     With ``quorum_first``, the other custodians are not asked if a quorum states that the epoch is active.
+    ``claimed`` is the result of :func:`fetch_key`, if the caller has it already.
 
     Raises the errors of :func:`fetch_key`, ``NO_QUORUM``, and ``EPOCH`` if they know a later epoch or not this one.
     """
     pauses = iter(_PAUSES)
     while True:
-        found = to_verify(await fetch_key(connection, profile, key_id, epoch))
+        found = claimed or to_verify(await fetch_key(connection, profile, key_id, epoch))
+        claimed = None
         if quorum_first and _seem_usual([found], profile):
             if _are_active([found], await _ask(connection, profile, [found], quorum_only=True), profile):
                 return found
@@ -326,9 +340,11 @@ async def get_key(
             return found
 
 
-async def get_confirmed(connection: ClientConnection, profile: Profile, key_id: str) -> KeyRecord:
+async def get_confirmed(
+    connection: ClientConnection, profile: Profile, key_id: str, *, claimed: KeyRecord | None = None
+) -> KeyRecord:
     """The newest epoch, for new data. Raises as :func:`get_key` and :meth:`KeyRecord.require_confirmed`."""
-    found = await get_key(connection, profile, key_id)
+    found = await get_key(connection, profile, key_id, claimed=claimed)
     for pause in _IMPORT_PAUSES:
         if found.state != UNCONFIRMED:
             break
@@ -566,6 +582,13 @@ async def fetch_key(
     Raises :class:`StateError` (``UNKNOWN_KEY``, ``EPOCH``) if it does not exist, and :class:`RefusedError` if its
     certificate is invalid or belongs to another key or epoch.
     """
+    return as_unverified(to_verify(await fetch_with_certificate(connection, profile, key_id, epoch))[0])
+
+
+async def fetch_with_certificate(
+    connection: ClientConnection, profile: Profile, key_id: str, epoch: int | None
+) -> UnverifiedValue[tuple[KeyRecord, bytes]]:
+    """As :func:`fetch_key`, and also the envelope of the certificate."""
     if epoch is not None and not 0 < epoch <= MAX_INTEGER:
         raise StateError(Reason.EPOCH, f"key {key_id} has no such epoch", expected=f"1…{MAX_INTEGER}", actual=epoch)
     message = to_verify(await connection.unary(connection.keys.Get, pb.GetKeyRequest(key_id=key_id, epoch=epoch or 0)))
@@ -574,7 +597,7 @@ async def fetch_key(
         raise RefusedError(
             Reason.EPOCH, "the coordinator sent another epoch of the key", expected=epoch, actual=message.epoch
         )
-    return as_unverified(await _read(connection, profile, message))
+    return as_unverified((await _read(connection, profile, message), message.certificate))
 
 
 async def _read(connection: ClientConnection, profile: Profile, message: pb.Key) -> KeyRecord:

@@ -31,6 +31,7 @@ from keyquorum_runtime.rpc.unverified import ignored
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord, MadeFor
     from keyquorum_core.crypto.keywrap import LoadedKeys
+    from keyquorum_core.datasets.sealing_key import SealingKey
     from keyquorum_core.job.candidates import CandidateKey
     from keyquorum_core.job.manifest import Manifest
     from keyquorum_core.release.answers import Answers
@@ -54,6 +55,7 @@ class _Learned:
     def __init__(self, roster: Roster) -> None:
         self.roster = roster
         self.certificates: dict[str, KeyRecord] = {}
+        self.sealing_keys: dict[str, tuple[float, SealingKey]] = {}
         self.delegates = KnownDelegates()
         self.team_asked_at: float | None = None
         self.inherited: set[PublicIdentity] = set()
@@ -142,6 +144,11 @@ class Session:
     def certificates(self) -> dict[str, KeyRecord]:
         """Verified epochs, by the digest of their certificate."""
         return self._believed().certificates
+
+    @property
+    def sealing_keys(self) -> dict[str, tuple[float, SealingKey]]:
+        """For each key, the sealing key that was fetched last, with the time of that."""
+        return self._believed().sealing_keys
 
     @property
     def delegates(self) -> KnownDelegates:
@@ -310,12 +317,15 @@ class Session:
         certificates[record.certificate_sha256] = record
         return record
 
-    async def newest(self, connection: ClientConnection, key_id: str, *, confirmed: bool = True) -> KeyRecord:
+    async def newest(
+        self, connection: ClientConnection, key_id: str, *, confirmed: bool = True, claimed: KeyRecord | None = None
+    ) -> KeyRecord:
         """The newest epoch of a key. Raises :class:`RefusedError` (``EPOCH``) if this session has seen a later one,
         and as :func:`~keyquorum.cluster.keys.get_confirmed` if it must be ``confirmed``."""
         certificates = self.certificates
         known = [each.epoch for each in certificates.values() if each.key_id == key_id]
-        record = await (keyring.get_confirmed if confirmed else keyring.get_key)(connection, self.profile, key_id)
+        look_up = keyring.get_confirmed if confirmed else keyring.get_key
+        record = await look_up(connection, self.profile, key_id, claimed=claimed)
         # With an older roster, this memory is all that speaks against a coordinator that goes back to a stolen epoch.
         if record.epoch < max(known, default=0) and certificates is self.certificates:
             raise RefusedError(
@@ -341,16 +351,19 @@ class Session:
         known = max(records, key=lambda each: each.epoch, default=None)
         return known if known is not None and keyring.key_states(self.profile).may_still_be_newest(known) else None
 
-    async def certified(self, connection: ClientConnection, key_id: str, epoch: int) -> KeyRecord:
+    async def certified(
+        self, connection: ClientConnection, key_id: str, epoch: int, *, claimed: KeyRecord | None = None
+    ) -> KeyRecord:
         """One epoch with its verified certificate, which never changes and is cached. Raises :class:`StateError`
         (``EPOCH``) if there is no such epoch."""
-        certificates, known = self.certificates, self._known(key_id, epoch)
+        certificates, known = self.certificates, self.known_epoch(key_id, epoch)
         if known is None:
-            known = await keyring.get_key(connection, self.profile, key_id, epoch)
+            known = await keyring.get_key(connection, self.profile, key_id, epoch, claimed=claimed)
             certificates[known.certificate_sha256] = known
         return known
 
-    def _known(self, key_id: str, epoch: int) -> KeyRecord | None:
+    def known_epoch(self, key_id: str, epoch: int) -> KeyRecord | None:
+        """The epoch, if the present custodians have confirmed its certificate to this session."""
         records = self.certificates.values()
         return next((each for each in records if (each.key_id, each.epoch) == (key_id, epoch)), None)
 
@@ -374,7 +387,7 @@ class Session:
 
     async def made_for(self, connection: ClientConnection, key_id: str, epoch: int) -> MadeFor:
         """The committee and quorum rule of an epoch's certificate. The current roster may have others."""
-        record = self._known(key_id, epoch)
+        record = self.known_epoch(key_id, epoch)
         # A result can be verified while custodians are away.
         record = record or await keyring.key_states(self.profile).of_present_committee(connection, key_id, epoch)
         record = record or await self.certified(connection, key_id, epoch)

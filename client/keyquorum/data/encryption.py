@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, BinaryIO, Protocol, cast
 
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading
 from keyquorum.cluster.inheritance import require_own
+from keyquorum.cluster.presumed_epochs import presuming
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import ClusterChangedError, Session
 from keyquorum.data.file import DataFile
@@ -21,6 +22,7 @@ from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 
 if TYPE_CHECKING:
+    from keyquorum.cluster.keys import KeyRecord
     from keyquorum.data.file_ids import BodyCheck
 
 
@@ -67,15 +69,21 @@ async def encrypt(
     """Seal the data, or encrypt it under a data key: if the caller says so, or if the key has no sealing key."""
     about = {"classification": classification, "export_control": export_control, "name": name}
 
-    async def attempt() -> DataFile:
+    async def usable_epoch() -> KeyRecord:
         newest = await retained_epoch(session, key, None)
         await session.check_usable(newest)
-        to = None if data_key else await sealed.sealing_key(session, newest)
-        if to is None:
+        return newest
+
+    async def prepare(epoch: KeyRecord) -> sealed.ProvenSealing | None:
+        return None if data_key else await sealed.prove(session, epoch, progress, **about)
+
+    async def attempt() -> DataFile:
+        newest, proven = await presuming(session, session.last_newest(key), usable_epoch(), prepare)
+        if proven is None:
             from keyquorum.data.formats import keyed
 
             return await keyed.encrypt(session, newest, source, sink, progress, **about)
-        return await sealed.encrypt(session, to, source, sink, progress, **about)
+        return await sealed.encrypt(session, proven, source, sink, progress)
 
     try:
         return await attempt()

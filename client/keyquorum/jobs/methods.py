@@ -31,7 +31,7 @@ from keyquorum.jobs.folders.settings import JobSettings, content_arguments
 from keyquorum.jobs.idempotency import Idempotency, check_key, content_of, files_digest
 from keyquorum.jobs.job import ARRAY_INDEX, Job, JobEvent, in_words, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
-from keyquorum.jobs.newest_epoch import NewestEpoch, OutdatedError
+from keyquorum.jobs.newest_epoch import EARLY_BYTES, NewestEpoch, OutdatedError
 from keyquorum.jobs.outcomes.held import fetch_held
 from keyquorum.jobs.outcomes.logs import read_log
 from keyquorum.jobs.outcomes.outcome import no_statement, outcome_from_wire
@@ -74,7 +74,6 @@ from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, part, shown, to_verify
 from keyquorum_runtime.tracing import ROOT, Span
-from keyquorum_runtime.waiting import meanwhile
 
 _LOG = logging.getLogger("keyquorum")
 TRANSFERS = 8  # submits at the same time, and as many downloads; the others wait for their turn
@@ -232,7 +231,7 @@ class JobMethods:
     async def _submit_new(self, order: _Order, key: str) -> SubmittedJob:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
-        is_small = sum(file.size for file in order.folder.files) <= SMALL_BYTES
+        is_small = sum(file.size for file in order.folder.files) <= EARLY_BYTES
         # A delegate seals its job's key to the epoch at once, and approvers are not asked about a doubtful job.
         early = is_small and owner.delegate is None and not self._session.reason
         # The cluster may have raised its minimum cluster version. A public manifest could not be taken back.
@@ -243,9 +242,8 @@ class JobMethods:
                 epoch = NewestEpoch(self._session, connection, key, early=early)
             with closing(epoch):
                 with connection.waiting(order.end or time.time() + DEFAULT_WINDOW):
-                    async with meanwhile(self._regions.hints(connection, warn=False)) as hints:
-                        await epoch.at_hand()
-                        await hints
+                    await self._regions.hints(connection, warn=False)
+                    await epoch.at_hand(self._regions.roster)
                     spelled = await self._regions.spell(connection, order.settings.regions, self._session.profile)
                     resolved = await resolve(self._session, replace(order.settings, regions=spelled))
                     resolved = await GrantMethods(self._session).for_grants(order.folder, resolved)

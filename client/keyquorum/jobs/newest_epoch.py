@@ -1,7 +1,8 @@
 """Asks the custodians for a key's newest epoch while a small job is handed in (docs/adr/0075-small-jobs.md).
 
-The job begins under the epoch that was the newest last time. Its manifest and the release of its key need no secrecy.
-The job's files do, so they are encrypted only after a quorum has confirmed the epoch. Otherwise the job begins again.
+The job begins under the epoch that was the newest last time, or in a new client under the one that the coordinator
+names. Its manifest and the release of its key need no secrecy. The job's files do, so they are encrypted only after a
+quorum has confirmed the epoch. Otherwise the job begins again.
 """
 
 from __future__ import annotations
@@ -12,13 +13,15 @@ from contextlib import suppress
 from typing import TypeVar
 
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.cluster.keys import KeyRecord
+from keyquorum.cluster.keys import KeyRecord, fetch_key, key_states
 from keyquorum.cluster.session import Session
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.unverified import ignored
+from keyquorum_runtime.rpc.unverified import ignored, to_verify
 
 T = TypeVar("T")
+EARLY_BYTES = 1 << 20
+"""The largest folder whose job may begin early. If the epoch is not confirmed, the folder is read a second time."""
 _NOT_NEWEST = "its epoch was not confirmed as the newest"
 _CANCEL_SECONDS = 5.0
 _LAST_CALL_SECONDS = 5.0
@@ -40,17 +43,43 @@ class NewestEpoch:
         self._roster = session.profile.roster
         self._assumed = session.last_newest(key_id) if early else None
         self._job = ""
-        self._answer = asyncio.create_task(session.for_new_job(connection, key_id))
+        self._claimed: KeyRecord | None = None
+        """In a new client, the epoch that the coordinator calls the newest."""
+        self._has_claim = asyncio.Event()
+        is_first = early and self._assumed is None
+        self._answer = asyncio.create_task(
+            self._look_up(key_id) if is_first else session.for_new_job(connection, key_id)
+        )
+        self._answer.add_done_callback(lambda _: self._has_claim.set())
         self._answer.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def close(self) -> None:
         """Stop asking."""
         self._answer.cancel()
 
-    async def at_hand(self) -> None:
-        """Wait until there is an epoch to begin with. Raises the errors of :meth:`Session.for_new_job`."""
-        if self._assumed is None:
+    async def _look_up(self, key_id: str) -> KeyRecord:
+        self._claimed = to_verify(await fetch_key(self._connection, self._session.profile, key_id))
+        self._has_claim.set()
+        return await self._session.newest(self._connection, key_id, claimed=self._claimed)
+
+    async def at_hand(self, coordinators_roster: str) -> None:
+        """Wait until there is an epoch to begin with. Raises the errors of :meth:`Session.for_new_job`.
+
+        ``coordinators_roster`` is the digest of the roster that the coordinator says it has."""
+        if self._assumed is not None:
+            return
+        await self._has_claim.wait()
+        # A profile with an older roster follows the custodians first, because its job would only be cancelled.
+        if not self._answer.done() and coordinators_roster == self._roster.digest and self._is_likely(self._claimed):
+            self._assumed = self._claimed
+        else:
             await self._answer
+
+    def _is_likely(self, claimed: KeyRecord | None) -> bool:
+        profile = self._session.profile
+        if claimed is None or claimed.state != "active" or profile.has_ended(claimed.key_id, claimed.epoch):
+            return False
+        return key_states(profile).may_be_presumed(claimed)
 
     async def use(self, submit: Callable[[KeyRecord], Awaitable[T]]) -> T:
         """Call ``submit``, and once more if its epoch was not the newest. It must call :meth:`require_confirmed`."""

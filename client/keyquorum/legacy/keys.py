@@ -21,6 +21,9 @@ class OlderKeyStates(KeyStates):
     def has_earlier_rule(self, known: KeyRecord) -> bool:
         return False
 
+    def may_be_presumed(self, claimed: KeyRecord) -> bool:
+        return False
+
     async def of_present_committee(self, connection: ClientConnection, key_id: str, epoch: int) -> KeyRecord | None:
         return None
 

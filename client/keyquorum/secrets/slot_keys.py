@@ -8,10 +8,12 @@ import os
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final, TypeVar
 
 from keyquorum.cluster.key_release import gather
 from keyquorum.cluster.keys import KeyRecord, require_not_erased
+from keyquorum.cluster.presumed_epochs import under_epoch
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request
@@ -348,16 +350,17 @@ class SlotKeySource:
         outcomes: dict[bytes, SlotKey | KeyquorumError] = {}
         for epoch, left in by_epoch.items():
             try:
-                record = await self._session.certified(self._session.connection("owner"), self.scope.key_id, epoch)
-                size = most_slots(record.quorum)
                 while left:
-                    outcomes |= await self._open(record, left[:size])
-                    del left[:size]
+                    request = partial(self._open, headers=left)
+                    outcomes |= await under_epoch(self._session, self.scope.key_id, epoch, request)
+                    left[:] = (header for header in left if header.to_bytes() not in outcomes)
             except KeyquorumError as error:
                 outcomes |= {each.to_bytes(): error for each in left}
         return outcomes
 
     async def _open(self, record: KeyRecord, headers: Sequence[Header]) -> dict[bytes, SlotKey | KeyquorumError]:
+        """The keys of as many of these headers as one request can name."""
+        headers = headers[: most_slots(record.quorum)]
         wanted, slots = [each.to_bytes() for each in headers], list(dict.fromkeys(each.slot for each in headers))
         answers, found = await self._ask(record, slots, new_data=False, wanted=wanted)
         if self._session.has_earlier_rule(record):

@@ -108,15 +108,16 @@ async def test_a_rotation_meanwhile_does_not_part_a_file_from_its_epoch(
     coordinator: Rotating, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The header names the epoch of the key that was used, even if the first one was retired during its release."""
-    sealed, key_message = tmp_path / "sealed", coordinator.key_message
+    sealed, committed_epochs = tmp_path / "sealed", coordinator.committed_epochs
 
-    def rotates(key_id: str, epoch: int = 0) -> pb.Key:
-        if epoch == max(coordinator.states) == 1:
+    def rotates_after_the_first_answer() -> list[pb.Key]:
+        epochs = committed_epochs()
+        if len(epochs) == 1:
             coordinator.rotate()
-        return key_message(key_id, epoch)
+        return epochs
 
     async with connected(coordinator, tmp_path) as client:
-        monkeypatch.setattr(coordinator, "key_message", rotates)
+        monkeypatch.setattr(coordinator, "committed_epochs", rotates_after_the_first_answer)
         made = await encrypt(client, io.BytesIO(b"kept"), sealed)
         monkeypatch.undo()
         asked = peek_request(pb.DeriveRequest.FromString(coordinator.seen[-1]).request).document

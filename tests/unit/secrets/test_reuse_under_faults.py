@@ -37,7 +37,7 @@ class Scene:
         session.pinned = session.profile
         session.unlocked.return_value = Mock(**{"identity.public.to_bytes.return_value": b"alice"})
         session.newest = self.newest
-        session.require_not_ended = Mock()
+        session.require_not_ended = session.known_epoch = Mock()
         monkeypatch.setattr(slot_keys, "SecretEpochs", lambda *_: SimpleNamespace(keep=self.keep))
         monkeypatch.setattr(slot_keys, "ReserveCopies", lambda *_: AsyncMock(left=0, **NO_COPY))
         monkeypatch.setattr(slot_keys, "most_slots", lambda _: 1000)

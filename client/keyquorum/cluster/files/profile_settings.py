@@ -61,8 +61,8 @@ class ProfileFile(SettingsTable):
     operators: Annotated[Path, path()]
     """Who may sign rosters."""
     state_dir: Annotated[Path | None, path()] = None
-    """A folder for what the client has verified, and for its jobs' encrypted keys. You can delete its folder
-    ``verified`` at any time. Only a workload can leave it out. Default: a temporary folder."""
+    """A folder for what the client has verified, and for its jobs' encrypted keys. You can delete its folders
+    ``verified`` and ``certificates`` at any time. Only a workload can leave it out. Default: a temporary folder."""
     default_key: Annotated[str, text(64)] = ""
     """The key that commands use without ``--key`` and ``KEYQUORUM_KEY``."""
     drill: Annotated[Path | None, path()] = None

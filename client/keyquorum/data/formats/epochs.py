@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
+from keyquorum.cluster.keys import KeyRecord, if_still_newest
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import skipped_if_older
 from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
 if TYPE_CHECKING:
-    from keyquorum.cluster.keys import KeyRecord
     from keyquorum_core.quorum import Quorum
 
 
@@ -25,6 +25,11 @@ async def retained_epoch(session: Session, key: str, number: int | None) -> KeyR
 
     Other states that the coordinator reports are ignored: the custodians decide whether they release a key.
     """
+    known = session.last_newest(key)
+    if known is not None and number in (None, known.epoch):  # the coordinator need not send its certificate again
+        known = await if_still_newest(session.connection(), session.profile, known)
+        if known is not None and known.state == "active":
+            return known
     found = await session.key(key, number)
     if found.state == "destroyed":
         raise StateError(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -17,7 +18,7 @@ from keyquorum.data.sealed import key_release
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
 from keyquorum.legacy.protocol import protocol_of
 from keyquorum_core.datasets.body import CommittedBody
-from keyquorum_core.datasets.header import DataSetHeader, make_header
+from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
 from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -31,28 +32,50 @@ def read(opened: ByteSource) -> DataFile:
     return DataFile.of(read_sealed(opened))
 
 
-async def encrypt(
+@dataclass(frozen=True, slots=True)
+class ProvenSealing:
+    """A sealing key and a description for which the custodians have just opened a header."""
+
+    to: SealingKey
+    about: DataSetDescription
+
+
+async def prove(
     session: Session,
-    to: SealingKey,
-    source: DataSource,
-    sink: DataSink,
+    epoch: KeyRecord,
     progress: ProgressCallback,
     *,
     classification: str,
     export_control: str,
     name: str,
-) -> DataFile:
-    """Seal the data to this sealing key."""
-    from keyquorum.data.sealed.sealing import Sealer, describe
+) -> ProvenSealing | None:
+    """Prove that the custodians open such data for this owner, because the caller may delete the original.
 
+    Returns None if the epoch has no sealing key."""
+    from keyquorum.data.sealed.sealing import describe
+
+    if (to := await _sealing_key(session, epoch)) is None:
+        return None
     owner = await session.unlocked("owner")
     about = describe(to, owner, name, classification, export_control)
-    # The caller may delete the original, so first prove that custodians open such data for this owner.
     trial = await asyncio.to_thread(make_header, about, bytes(32), to, owner.identity)
     await key_release.open_header(session, trial, progress, new_data=True)
+    return ProvenSealing(to, about)
+
+
+async def encrypt(
+    session: Session, proven: ProvenSealing, source: DataSource, sink: DataSink, progress: ProgressCallback
+) -> DataFile:
+    """Seal the data. A quorum must have confirmed that the epoch is the newest."""
+    from keyquorum.data.sealed.sealing import Sealer
+
+    to, owner = proven.to, await session.unlocked("owner")
     await session.require_unchanged(to.newest_roster, to.key_id, to.epoch)
-    header = await in_thread(lambda report: Sealer(about, to, owner.identity, report).seal(source, sink), progress)
-    return DataFile.of(header)
+
+    def seal(report: ProgressCallback) -> DataSetHeader:
+        return Sealer(proven.about, to, owner.identity, report).seal(source, sink)
+
+    return DataFile.of(await in_thread(seal, progress))
 
 
 async def decrypt(
@@ -94,14 +117,14 @@ def _header_of(found: DataFile) -> DataSetHeader:
     return cast("DataSetHeader", found.sealed)  # ``found`` is from :func:`read`
 
 
-async def sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
+async def _sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
     """The epoch's confirmed sealing key. Only the certificate and the roster can say that there is none."""
     try:
         require_sealable(epoch.quorum, epoch.suite)
     except RefusedError:
         return None
     try:
-        to = await key_release.sealing_key_of(session, epoch)
+        to = await key_release.sealing_key_of(session, epoch, reuse=True)
         to.require_confirmed()
     except KeyquorumError as error:
         if not protocol_of(session.profile.roster).confirms_sealing_keys:

@@ -31,6 +31,7 @@ from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_runtime.rpc.unverified import to_verify
 
 _LOG = logging.getLogger("keyquorum")
+_REUSE_SECONDS = 300
 
 
 async def fetch_sealing_key(session: Session, key_id: str, epoch: int | None = None) -> SealingKey:
@@ -49,22 +50,28 @@ async def fetch_sealing_key(session: Session, key_id: str, epoch: int | None = N
     return found
 
 
-async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
+async def sealing_key_of(session: Session, stated: KeyRecord, *, reuse: bool = False) -> SealingKey:
     """The sealing key of an epoch as a quorum states it, verified against the profile's roster.
+
+    With ``reuse``, the key may be one that this session has fetched in the last minutes.
 
     Raises as :meth:`KeyRecord.require_sealable`, and ``KEY_STATE`` for a retired epoch."""
     stated.require_sealable()
     roster = session.profile.roster
     await session.require_roster(stated.key_id)
-    connection, key_id, epoch = session.connection(), stated.key_id, stated.epoch
+    key_id, epoch = stated.key_id, stated.epoch
     # The coordinator can replay its sealing key. Its seeds may be stolen, or erased although one custodian denies that.
     if stated.state == "retired":
         message = f"epoch {epoch} of key {key_id} takes no new data"
         raise StateError(Reason.KEY_STATE, message, expected="active", actual=stated.state)
     stated.require_rule_of(session.profile)
-    request = pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
-    answer = to_verify(await connection.unary(connection.sealing.GetKey, request))
-    key = await asyncio.to_thread(SealingKey.open, answer.file)
+    recent, now = session.sealing_keys, session.clock()
+    fetched_at, key = recent.get(key_id, (now, None))
+    if not reuse or key is None or key.epoch != epoch or not fetched_at <= now < _reusable_until(fetched_at, key):
+        connection, request = session.connection(), pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
+        answer = to_verify(await connection.unary(connection.sealing.GetKey, request))
+        fetched_at, key = now, await asyncio.to_thread(SealingKey.open, answer.file)
+    as_fetched = key
     present = session.profile.roster
     previous = previous_rules(session.profile.roster, session.profile.earlier.get, int(session.clock())).get(
         stated.quorum
@@ -89,7 +96,13 @@ async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
         )
     key.require_current(int(session.clock()))
     await session.require_unchanged(roster, key_id, epoch)
+    if key.confirmed:
+        recent[key_id] = fetched_at, as_fetched
     return key
+
+
+def _reusable_until(fetched_at: float, key: SealingKey) -> float:
+    return min(fetched_at + _REUSE_SECONDS, (fetched_at + key.not_after) / 2)
 
 
 async def open_header(
@@ -186,7 +199,7 @@ async def rewrap_header(
             target.require_present_rule(session.profile)
         await warn_if_leaving_backups(session, target)
     await warn_if_recoverable(session, header.key_id, header.epoch, epoch)
-    to = await sealing_key_of(session, target)
+    to = await sealing_key_of(session, target, reuse=True)
     to.require_confirmed()
     key = await open_header(session, header, progress)
     await asyncio.to_thread(check_key, key)

@@ -41,6 +41,8 @@ class Regions:
         self._asked = -math.inf
         self._hints: Sequence[pb.CustodianHealth] = ()
         self._stated: EpochListings | None = None
+        self.roster = ""
+        """The digest of the roster that the coordinator has sent with its :meth:`hints`, NOT VERIFIED."""
 
     async def hints(self, connection: ClientConnection, *, warn: bool = True) -> Sequence[pb.CustodianHealth]:
         """What the coordinator says of each custodian. It is at most a minute old.
@@ -52,6 +54,7 @@ class Regions:
             try:
                 described = hint(await connection.unary(connection.cluster.Describe, pb.DescribeClusterRequest()))
                 self._known, self._hints = _agreed(described), described.custodians
+                self.roster = peek_roster(described.roster).digest if self._known else ""
             except KeyquorumError as error:  # the job does not need this hint
                 if not warn:
                     return self._hints
