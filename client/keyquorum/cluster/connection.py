@@ -14,11 +14,12 @@ import logging
 import math
 import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, MutableMapping, Sequence
 from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
 from functools import cached_property
 from typing import TYPE_CHECKING, TypeVar
+from weakref import WeakValueDictionary
 
 import grpc
 import grpc.aio
@@ -107,8 +108,8 @@ class ClientConnection(CoordinatorConnection):
         _connected_process = os.getpid()
         self._profile = self._shared = profile  # the first is replaced if the coordinator moves
         self._patience = patience
-        self.changing = asyncio.Lock()
-        """Held while a change is made. Simultaneous ones would make each other void."""
+        self.changing: MutableMapping[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
+        """A lock for each kind and name that is being changed. Simultaneous changes would make each other void."""
         self.approvals: WaitForApprovals | None = None
         self._reached = False
         self._away = False

@@ -10,6 +10,7 @@
 - ``store``: data sets in the coordinator's store
 - ``uses``: which jobs, services and grants need a data set
 - ``push_pull``: uploads and downloads data sets
+- ``concurrency``: works on several data sets at the same time
 - ``classifications``: asks whether the cluster knows a classification
 - ``ledger_changes``: the owner's changes in the ledger
 - ``name_resolution``: what a quorum states that a name means

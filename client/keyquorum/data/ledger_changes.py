@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import replace
 from typing import Final, Self, TypeVar
 
@@ -47,6 +48,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
+from keyquorum_runtime.waiting import meanwhile
 
 _ATTEMPTS: Final = 12
 _ENDS_TO_CHECK: Final = 16
@@ -71,6 +73,9 @@ class DataSetChanges:
         self._owner = owner
         self._custodians_time = 0
         """The time that a quorum had reached when a list was last read."""
+        self._reserved: tuple[str, str] | None = None
+        """The kind and name whose lock :meth:`reading_ahead` holds."""
+        self._read_ahead: dict[Topic, asyncio.Task[Reading]] = {}
 
     @classmethod
     async def of(cls, session: Session) -> Self | None:
@@ -80,6 +85,21 @@ class DataSetChanges:
         return cls(session, session.changes("owner"), await session.unlocked("owner"))
 
     # -- data sets and grants ------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def reading_ahead(self, header: DataSetHeader, grantee: str = "") -> AsyncIterator[None]:
+        """Read the data set's value while the block prepares a call of :meth:`name`, or of :meth:`grant` for a grant to
+        ``grantee`` that has a new nonce. That call then needs no question of its own.
+
+        A change names the value that it replaces. So if the reading is outdated, the change is void and is repeated."""
+        topic = self._data_set(header).topic
+        marks = [granted(header.description.owner_identity, header.digest, grantee)] if grantee else []
+        async with self._turn(topic), meanwhile(self._changes.read([topic, *marks], contents=True)) as reading:
+            self._reserved, self._read_ahead = (topic.kind, topic.name), {topic: reading}
+            try:
+                yield
+            finally:
+                self._reserved, self._read_ahead = None, {}
 
     async def name(self, header: DataSetHeader) -> bool:
         """Give the data set its name. The grants of another data set with this name end.
@@ -98,8 +118,9 @@ class DataSetChanges:
 
         sent, what = self._data_set(header), f"the name {header.description.name}"
         with ledger_report() as report:
-            await self._update(report, sent, change, what, restricts=True)
-            has_others = await self._remove_elsewhere(report, sent, what)
+            async with meanwhile(self._update(report, sent, change, what, restricts=True)) as naming:
+                has_others = await self._remove_elsewhere(report, sent, what, naming)
+                await naming
         # The coordinator could delay two pushes under different identities, so that each removes the other's name.
         if has_others and not (await self._newest(sent)).digest:
             message = f"the custodians that answer have no data set {sent.name}: another command may have removed it"
@@ -157,16 +178,20 @@ class DataSetChanges:
             inherited = await self._withdraw_ids(report, [removal_id(header.digest)], what)
         return header.description.owner_identity in inherited
 
-    async def _remove_elsewhere(self, report: CommandReport, sent: DataSetValue, what: str) -> bool:
+    async def _remove_elsewhere(
+        self, report: CommandReport, sent: DataSetValue, what: str, entering: asyncio.Task[None] | None = None
+    ) -> bool:
         """After a transfer, the coordinator could send what has this name under another of the owner's identities.
 
-        Returns whether the owner has others."""
+        Nothing is removed unless the part that is ``entering`` succeeds. Returns whether the owner has others."""
         identities = [self._owner.owner_identity]
         with report.attempt():
             # Also an earlier heir that has lost the owner's name: its value would dispute this name for good.
             identities += await previous_owners(
-                PartsReader(report, self._changes), self._owner.name, self._owner.owner_identity
+                PartsReader(report, self._changes, entering), self._owner.name, self._owner.owner_identity
             )
+        if entering is not None:
+            await entering
         for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
             with report.attempt():
                 await self._remove_under(report, other, what)
@@ -321,6 +346,13 @@ class DataSetChanges:
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=step)
         return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
+    def _turn(self, topic: Topic) -> AbstractAsyncContextManager[None]:
+        """The lock for changes of this name, under any of the owner's identities."""
+        name = topic.kind, topic.name
+        if name == self._reserved:
+            return nullcontext()
+        return self._session.connection("owner").changing.setdefault(name, asyncio.Lock())
+
     async def _inherited(self, reader: TopicReader | None = None) -> list[PublicIdentity]:
         return await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
 
@@ -372,16 +404,17 @@ class DataSetChanges:
         coordinator can hide that an attempt has entered, so ``change`` can get its own result, or a later one.
         ``adds`` is the id that it lists. Raises ``REVOKED`` if that has ended."""
         ends: list[Topic] = [ended(empty.identity, adds)] if adds else []
-        async with self._session.connection("owner").changing:
+        async with self._turn(empty.topic):
             topic, last = empty.topic, list[StatedChange]()
             for attempt in range(_ATTEMPTS):
-                reading = await self._changes.read([topic, *marks, *ends], contents=True)
+                early = self._read_ahead.pop(topic, None)  # it lacks ``ends``, but no one has seen a new id yet
+                reading = await (early or self._changes.read([topic, *marks, *ends], contents=True))
                 newest = reading.statements.newest(topic).digest
                 self._custodians_time = reading.statements.reached(lambda each: each.time)
                 if (found := [reading.statements.newest(each) for each in (topic, *marks)]) == last:
                     return
                 # Custodians would refuse the entry, and it would still displace the one that has replaced it.
-                if any(reading.statements.newest(each).digest for each in ends):
+                if early is None and any(reading.statements.newest(each).digest for each in ends):
                     raise has_ended(what)
                 before = self._value(empty, reading)
                 if (value := change(before, reading)) is None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -17,9 +17,8 @@ from typing import Final
 from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.placing import open_unfollowed
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
-from keyquorum.data.classifications import check_header
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.store import DataSet, Store
+from keyquorum.data.store import Announcement, DataSet, Store
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.streams import fill
@@ -29,6 +28,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.uncached import PAGE, write_uncached
+from keyquorum_runtime.waiting import meanwhile, together
 
 _MAX_CONNECTIONS: Final = 64
 _LOG = logging.getLogger("keyquorum")
@@ -42,47 +42,92 @@ async def push(
     verify: bool,
     progress: ProgressCallback,
     sealed_under: Roster | None = None,
+    alongside: Callable[[], Awaitable[None]] | None = None,
 ) -> DataSet:
-    """Upload the blocks that the store lacks. With ``verify``, also read each block back, and replace changed ones."""
+    """Upload the blocks that the store lacks. With ``verify``, also read each block back, and replace changed ones.
+
+    ``alongside`` is called after the upload, and shares its round trips with the last steps."""
     with _using(path):
         header = await asyncio.to_thread(read_sealed, path)
-        await check_header(store.connection, header)
-        meter = _Meter(progress, Stage.UPLOAD, header)
-        async with _transfer(store, header, connections, meter) as transfer:
-            layout = transfer.layout
-            announced = await store.announce(header, pushed=True, sealed_under=sealed_under)
-            complete = announced.facts.complete
-            present = await store.blocks(header)
-            digests = [b""] * layout.count
-            differing: list[int] = []
+    meter = _Meter(progress, Stage.UPLOAD, header)
+    transfer = _transfer(store, header, connections, meter)
+    announced = await store.begin_push(header, sealed_under)
+    async with meanwhile(announced.register()) as registering:
+        try:
+            with _using(path):
+                async with transfer:
+                    await _Upload(transfer, path, meter, verify=verify).run(store, announced)
+        except Exception:
+            await registering  # the store has the header, which may have replaced that of a complete data set
+            raise
+        completing = store.complete(announced.entry.header, registering)
+        entry = await completing if alongside is None else (await together(completing, alongside()))[0]
+    return entry.facts
 
-            async def send(index: int, digest: bytes, data: bytes | memoryview) -> None:
-                if present.get(index) == digest:
-                    with suppress(RefusedError, StateError):
-                        if verify:
-                            await transfer.read(index, digest)
-                        return
-                elif complete and index in present:  # a damaged copy must not replace a good block
-                    differing.append(index)
-                    return
-                await transfer.write(index, digest, data)
-                if verify:
-                    await transfer.read(index, digest)
 
-            async def one(index: int) -> None:
-                data, digests[index] = await transfer.in_thread(_read, path, transfer, index)
-                await send(index, digests[index], data)
-                meter.add(len(data))
+class _Upload:
+    """Sends the blocks of one file, and then the list of their digests."""
 
-            await transfer.each_block(one)
-            listed = b"".join(digests)
-            if layout.digest(layout.count, listed) != transfer.root:
-                raise _damaged(path)
-            complete = False  # this copy is intact, so the stored blocks that differ are wrong
-            for index in differing:
-                await send(index, digests[index], (await transfer.in_thread(_read, path, transfer, index))[0])
-            await send(layout.count, transfer.root, listed)
-    return (await store.complete(announced.header)).facts
+    def __init__(self, transfer: BlockTransfer, path: Path, meter: _Meter, *, verify: bool) -> None:
+        self._transfer = transfer
+        self._path = path
+        self._meter = meter
+        self._verify = verify
+        self._present: dict[int, bytes] = {}
+        """The digests of the blocks that the store has."""
+
+    async def run(self, store: Store, announced: Announcement) -> None:
+        if announced.is_new and self._transfer.is_small:
+            await self._send_small()
+        else:
+            self._present = await store.blocks(announced.entry.header)
+            await self._send_missing(is_complete=announced.entry.facts.complete)
+
+    async def _send_small(self) -> None:
+        """Send the only block together with the list, in one round trip."""
+        data, digest = await self._read(0)
+        self._require_intact(digest)
+        await together(self._send(0, digest, data), self._send(1, self._transfer.root, digest))
+        self._meter.add(len(data))
+
+    async def _send_missing(self, *, is_complete: bool) -> None:
+        transfer = self._transfer
+        digests = [b""] * transfer.layout.count
+        differing: list[int] = []
+
+        async def send_block(index: int) -> None:
+            data, digests[index] = await self._read(index)
+            # A damaged copy must not replace a good block.
+            if is_complete and self._present.get(index, digests[index]) != digests[index]:
+                differing.append(index)
+            else:
+                await self._send(index, digests[index], data)
+            self._meter.add(len(data))
+
+        await transfer.each_block(send_block)
+        listed = b"".join(digests)
+        self._require_intact(listed)
+        for index in differing:  # this copy is intact, so the stored blocks that differ are wrong
+            await self._send(index, digests[index], (await self._read(index))[0])
+        await self._send(transfer.layout.count, transfer.root, listed)
+
+    async def _read(self, index: int) -> tuple[memoryview, bytes]:
+        return await self._transfer.in_thread(_read, self._path, self._transfer, index)
+
+    def _require_intact(self, listed: bytes) -> None:
+        layout = self._transfer.layout
+        if layout.digest(layout.count, listed) != self._transfer.root:
+            raise _damaged(self._path)
+
+    async def _send(self, index: int, digest: bytes, data: bytes | memoryview) -> None:
+        if self._present.get(index) == digest:
+            with suppress(RefusedError, StateError):
+                if self._verify:
+                    await self._transfer.read(index, digest)
+                return
+        await self._transfer.write(index, digest, data)
+        if self._verify:
+            await self._transfer.read(index, digest)
 
 
 async def pull(store: Store, name: str, out: Path, *, connections: int, progress: ProgressCallback) -> DataSet:

@@ -71,10 +71,14 @@ class StorageMethods:
         if SHA256_HEX.fullmatch(digest := os.fspath(path)) and not await asyncio.to_thread(os.path.lexists, path):
             return (await Store(self._session).name_again(digest)).facts
         pushed = await push(
-            Store(self._session), Path(path), connections=connections, verify=verify, progress=progress or silent
+            Store(self._session),
+            Path(path),
+            connections=connections,
+            verify=verify,
+            progress=progress or silent,
+            alongside=partial(publish_mailbox, self._session),
         )
         await self._note_path(Path(path))
-        await publish_mailbox(self._session)
         return pushed
 
     async def data_pull(

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from contextlib import nullcontext, suppress
 from dataclasses import asdict, dataclass
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from keyquorum.cluster.inheritance import is_own, order_deletion, require_own, require_owners_header
+from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
+from keyquorum.data.classifications import check_header
 from keyquorum.data.formats.epochs import require_not_erased, retained_epoch
 from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.name_resolution import is_trusted, require_listed_key, require_meant
@@ -21,7 +24,7 @@ from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import REGISTER
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import LAST_SECOND
@@ -29,6 +32,7 @@ from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_protos.v1.sealing_pb2 import FindDataRequest
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, parts, to_verify
+from keyquorum_runtime.waiting import meanwhile
 
 _LISTING_SECONDS: Final = 1800.0  # for calls that list or delete all objects of a data set
 _LOG = logging.getLogger("keyquorum")
@@ -68,6 +72,16 @@ class StoredDataSet:
 
     header: DataSetHeader
     facts: DataSet
+
+
+@dataclass(frozen=True, slots=True)
+class Announcement:
+    """A header that the store has taken. ``register`` tells the custodians which epoch it needs."""
+
+    entry: StoredDataSet
+    register: Callable[[], Coroutine[Any, Any, None]]
+    is_new: bool
+    """Whether the store did not know the data set before."""
 
 
 class Store:
@@ -124,33 +138,65 @@ class Store:
             if not (hint(page).more and hint(page).data_sets):
                 return
 
-    async def _header_to_send(self, header: DataSetHeader, stored: DataSetHeader | None) -> DataSetHeader:
-        """The header of a file to push, or the store's later one if the file's epoch is gone.
+    async def _header_in_store(self, header: DataSetHeader) -> DataSetHeader | None:
+        try:
+            return (await self.get(header.digest)).header
+        except StateError:
+            return None
+
+    async def _headers_of_push(
+        self, header: DataSetHeader, checked: Awaitable[None]
+    ) -> tuple[DataSetHeader | None, DataSetHeader]:
+        """The store's header, and the one to send: the file's, or the store's later one if the file's epoch is gone.
 
         Raises as :func:`retained_epoch` and :func:`require_not_erased`, and warns of an epoch that is not active."""
-        try:
-            await _check_epoch(self._session, header)
-        except StateError:
-            with suppress(StateError):  # an old file can still repair the blocks of a data set that was rewrapped
-                if stored is not None and stored.key_id == header.key_id and stored.epoch > header.epoch:
-                    await _check_epoch(self._session, stored)
-                    return stored
-            raise
-        return header
+        async with meanwhile(_stated_epoch(self._session, header)) as early:
+            stored = await self._header_in_store(header)
+            # The epoch's state must be the last answer, or the coordinator could hold the store's until it has ended.
+            is_outdated = early.done()
+            await checked
+            try:
+                await _check_epoch(self._session, header, None if is_outdated else early)
+            except StateError:
+                with suppress(StateError):  # an old file can still repair the blocks of a data set that was rewrapped
+                    if stored is not None and stored.key_id == header.key_id and stored.epoch > header.epoch:
+                        await _check_epoch(self._session, stored)
+                        return stored, stored
+                raise
+        return stored, header
 
     async def announce(
-        self,
-        header: DataSetHeader,
-        *,
-        rewrapped: bool = False,
-        sealed_under: Roster | None = None,
-        pushed: bool = False,
+        self, header: DataSetHeader, *, rewrapped: bool = False, sealed_under: Roster | None = None
     ) -> StoredDataSet:
         """Register a data set or its newer header, and tell the custodians which epoch it needs.
 
         A header that was ``rewrapped`` may be the only one. If the ledger decides, it is stored only after a quorum has
         confirmed that its epoch is needed. Raises as :func:`notify` then. ``sealed_under`` is the roster whose
-        custodians have endorsed the sealing key of a new header. The epoch of a ``pushed`` file is checked."""
+        custodians have endorsed the sealing key of a new header."""
+        announced = await self._announce(header, rewrapped=rewrapped, sealed_under=sealed_under)
+        await announced.register()
+        return announced.entry
+
+    async def begin_push(self, header: DataSetHeader, sealed_under: Roster | None) -> Announcement:
+        """As :meth:`announce`, but the caller registers the epoch while it uploads.
+
+        The file's classification and epoch are checked first. Raises the errors of :func:`check_header`."""
+        async with meanwhile(check_header(self.connection, header)) as checked:
+            try:
+                return await self._announce(header, sealed_under=sealed_under, checked=checked)
+            except KeyquorumError:
+                await checked  # for a file of another cluster, this has the better explanation
+                raise
+
+    async def _announce(
+        self,
+        header: DataSetHeader,
+        *,
+        rewrapped: bool = False,
+        sealed_under: Roster | None,
+        checked: Awaitable[None] | None = None,
+    ) -> Announcement:
+        """``checked`` is given for a push. Nothing is stored before it has succeeded."""
         await self._check_own(header)
         # The coordinator could delay this command until the data set is removed, and pushed with its earlier epoch.
         began = self._session.clock()
@@ -162,13 +208,11 @@ class Store:
         if rewrapped and protocol_of(self._session.profile.roster).registers_before_rewrap:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [stored_id(header.digest)])
             confirmed.add(header.epoch)
-        try:
-            stored = (await self.get(header.digest)).header
-        except StateError:
-            stored = None
+        if checked is None:
+            stored, send = await self._header_in_store(header), header
+        else:
+            stored, send = await self._headers_of_push(header, checked)
         before = set() if stored is None else {stored.epoch}
-        # This is the last question, because the coordinator could hold a later one until the epoch has ended.
-        send = await self._header_to_send(header, stored) if pushed else header
         if sealed_under is not None:  # stolen keys of an earlier roster could have endorsed it
             await self._session.require_unchanged(sealed_under, header.key_id, header.epoch)
         if send.epoch > header.epoch:  # stolen seeds could open the file's own header
@@ -194,15 +238,16 @@ class Store:
         # A former member could have signed a newer header with a false key, or with a part that only a liar opens.
         kept = set() if is_checked else {header.epoch, *earlier} - {epoch}
         needed = {epoch, *kept} - confirmed
-        await track(self._session, header.key_id, stored_id(header.digest), needed, earlier - kept, as_of=began)
+        file_id = stored_id(header.digest)
+        register = partial(track, self._session, header.key_id, file_id, needed, earlier - kept, as_of=began)
         for each in sorted(kept):
             _LOG.warning(
                 "warning: someone else may have made the newest header of %s, so it also keeps epoch %d if that still"
                 " exists. Rewrap it by its name, and then run"
                 " `keyquorum data deregister --key %s --epoch %d --digest %s`.",
-                *(entry.facts.name, each, header.key_id, each, stored_id(header.digest)),
+                *(entry.facts.name, each, header.key_id, each, file_id),
             )
-        return entry
+        return Announcement(entry, register, is_new=stored is None and not entry.facts.complete)
 
     async def _announce_again(self, stored: DataSetHeader) -> StoredDataSet:
         # The coordinator has chosen this header. An heir's signature would let a false one replace the real one.
@@ -228,14 +273,19 @@ class Store:
         answer = hint(await self.connection.unary(self._stub.ListBlocks, name, timeout=_LISTING_SECONDS))
         return {each.index: each.digest for each in answer.blocks}
 
-    async def complete(self, header: DataSetHeader) -> StoredDataSet:
-        """End a push, and give the data set its name. :meth:`announce` has returned and registered ``header``."""
+    async def complete(self, header: DataSetHeader, registering: Awaitable[None] | None = None) -> StoredDataSet:
+        """End a push, and give the data set its name. ``header`` is the announced one.
+
+        If its registration is still ``registering``, this waits for it, so that no usable data set is unregistered."""
         name = pb.DataSetName(name=header.digest)
-        answer = await self.connection.unary(self._stub.Complete, name, timeout=_LISTING_SECONDS)
-        entry = await self._stored(answer, header)
         listing = await DataSetChanges.of(self._session)
-        # The coordinator could delay this push until a removal has ended its first registration.
-        was_used = listing is not None and await listing.name(header)
+        async with nullcontext() if listing is None else listing.reading_ahead(header):
+            if registering is not None:
+                await registering
+            answer = await self.connection.unary(self._stub.Complete, name, timeout=_LISTING_SECONDS)
+            entry = await self._stored(answer, header)
+            # The coordinator could delay this push until a removal has ended its first registration.
+            was_used = listing is not None and await listing.name(header)
         # It could also show a newer header that no rewrap has registered, and keep either one.
         has_moved = entry.header.epoch != header.epoch
         if was_used or has_moved:
@@ -356,9 +406,17 @@ def _facts(header: DataSetHeader, *, complete: bool, created_at: int, earlier: s
 
 
 @skipped_if_older
-async def _check_epoch(session: Session, header: DataSetHeader) -> None:
+async def _stated_epoch(session: Session, header: DataSetHeader) -> KeyRecord | None:
+    return await retained_epoch(session, header.key_id, header.epoch)
+
+
+async def _check_epoch(
+    session: Session, header: DataSetHeader, asking: Awaitable[KeyRecord | None] | None = None
+) -> None:
+    """``asking`` is a call of :func:`_stated_epoch` that is under way."""
     # A sealing key's file outlives its epoch. The coordinator could take data that only stolen seeds open.
-    found = await retained_epoch(session, header.key_id, header.epoch)
+    if (found := await (asking or _stated_epoch(session, header))) is None:
+        return
     state = "retired" if session.profile.has_ended(header.key_id, header.epoch) else found.state
     if state != "active":
         await require_not_erased(session, found)

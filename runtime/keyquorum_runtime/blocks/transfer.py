@@ -19,6 +19,7 @@ import grpc.aio
 from keyquorum_core.datasets.body import segments_of
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direct
@@ -66,6 +67,8 @@ class BlockTransfer(Direct):
         self.layout = BlockLayout(header.digest, header.description.body_size, header.description.block_hash)
         self.root = bytes.fromhex(header.description.body_sha256)
         """The digest of the list of blocks."""
+        self.is_small = header.description.body_size <= SMALL_BYTES
+        """Whether the data set is written through the coordinator, which takes fewer round trips than signed URLs."""
         self._name = header.description.name
         self._coordinator = coordinator
         self._stub = DataStoreStub(coordinator.channel)
@@ -117,7 +120,7 @@ class BlockTransfer(Direct):
 
         async def attempt() -> None:
             async with self._connections:
-                if await self._direct(block, partial(self.exchange, data=[data]), write=True) is None:
+                if self.is_small or await self._direct(block, partial(self.exchange, data=[data]), write=True) is None:
                     ignored(as_unverified(await answer_to(self._stub.Write(pieces(), timeout=BLOCK_SECONDS))))
 
         await self._insist(attempt)

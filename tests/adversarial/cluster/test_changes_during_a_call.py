@@ -9,6 +9,7 @@ from keyquorum.addons.prepare import api
 from keyquorum.addons.prepare.pipeline import PipelineKeySettings
 from keyquorum.cluster import key_release
 from keyquorum.cluster.progress import silent
+from keyquorum.data.ledger_changes import DataSetChanges
 from keyquorum.data.sealed import key_release as opening
 from keyquorum.jobs import submit
 from keyquorum.services.ledger_changes import ServiceListing
@@ -85,7 +86,7 @@ async def test_no_grant_goes_to_an_identity_that_only_earlier_custodians_state(s
         await client.data_push(tmp_path / "out")
         stated = AsyncMock(side_effect=["ab" * 32, ("cd" if lie else "ab") * 32])
         monkeypatch.setattr(GrantMethods, "fingerprint_of", stated)
-        hold(monkeypatch, GrantMethods, "_list", meanwhile)
+        hold(monkeypatch, DataSetChanges, "grant", meanwhile)
         call = client.grant_create("people", to="bob", until="1d", decrypt=True)
         await (fails(Reason.ROSTER, call) if lie else call)
 

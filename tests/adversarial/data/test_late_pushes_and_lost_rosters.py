@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.data import push_pull
+from keyquorum.data import store
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store
 from keyquorum.services import methods
@@ -55,7 +55,7 @@ async def test_a_service_sends_no_wheels_under_an_ended_epoch(scene, folder, mon
     await rotate(scene)
     monkeypatch.setattr(methods, "_seal_large_wheels", large_wheels)
     monkeypatch.setattr(methods, "_pack", lambda *_: (b"", b""))
-    hold(monkeypatch, push_pull, "check_header", lambda: rotate(scene))
+    hold(monkeypatch, store, "check_header", lambda: rotate(scene))
     async with connect(scene) as client:
         with pytest.raises(KeyquorumError) as caught:
             await client.service_create(folder, key="key-1", until="1d")

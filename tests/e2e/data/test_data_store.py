@@ -111,6 +111,20 @@ def test_a_data_set_is_pushed_rewrapped_pulled_and_removed(running, client, tmp_
     assert reason(client.data_set, "atlas") == "NOT_FOUND"
 
 
+def test_one_command_pushes_several_files_although_one_fails(running, client, tmp_path, capsys):
+    access = ["--profile", str(running.layout.profile), "--passphrase-file", str(running.layout.owner_passphrase)]
+    small, missing, large = (tmp_path / f"batch-{name}.kqs" for name in ("small", "missing", "large"))
+    digests = [sealed_file(running.layout, client, running.key, *given).digest for given in ((small, 9), (large, SIZE))]
+    assert run(["data", "push", str(small), str(missing), str(large), "--json", *access]) == 1
+    said = json.loads(capsys.readouterr().out)
+    assert [(each["digest"], each["complete"]) for each in said["pushed"]] == [(digest, True) for digest in digests]
+    assert [(each["file"], each["error"]["reason"]) for each in said["failed"]] == [(str(missing), "NOT_FOUND")]
+    assert run(["data", "push", str(small), str(large), *access]) == 0
+    assert "batch-large" in capsys.readouterr().out
+    for digest in digests:
+        client.data_remove(digest)
+
+
 def test_lost_changed_and_damaged_blocks_are_found_and_replaced(running, client, tmp_path):
     file, copy = tmp_path / "faults.kqs", tmp_path / "copy.kqs"
     header = sealed_file(running.layout, client, running.key, file, SIZE)

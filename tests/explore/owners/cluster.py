@@ -161,7 +161,7 @@ class Client(methods.ServiceMethods):
     """The commands of ``who``, who acts for the hospital."""
 
     def __init__(self, cluster: Cluster, who: str) -> None:
-        keys, connection = LoadedKeys(NAME, "owner", identity(who), None), Stub(changing=asyncio.Lock())
+        keys, connection = LoadedKeys(NAME, "owner", identity(who), None), Stub(changing={})
         principal = Stub(name=NAME, actor="" if OWN_NAMES[who] == NAME else who)
         self._session = Stub(
             connection=lambda _: connection,

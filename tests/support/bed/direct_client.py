@@ -1,6 +1,5 @@
 """The real client for a committee from ``found_committee``, without a network. The test plays the coordinator."""
 
-import asyncio
 import os
 from pathlib import Path
 
@@ -33,7 +32,7 @@ class DirectConnection:
         self.committee = committee
         self.names = names
         self.clock = committee.clock
-        self.changing = asyncio.Lock()
+        self.changing = {}
         self.revocations = RevocationsStub(self.channel)
         self.shown_revocations = b""
         self.enter = committee.commit

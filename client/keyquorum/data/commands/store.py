@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import sys
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,10 +15,12 @@ import typer
 
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
+from keyquorum.data.concurrency import in_threads
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
 if TYPE_CHECKING:
+    from keyquorum.cluster.progress import ProgressCallback
     from keyquorum.data.store import DataSet
     from keyquorum.sync import Client
 
@@ -25,6 +31,7 @@ _Connections = Annotated[int, typer.Option(min=1, max=64, help="How many blocks 
 
 def push(
     file: Annotated[Path, typer.Argument(help="A file that `keyquorum seal` made.")],
+    more: Annotated[list[Path] | None, typer.Argument(metavar="[FILE]...", help="Further files.")] = None,
     verify: Annotated[
         bool, typer.Option("--verify", help="Also read every block back, and replace blocks that differ in the store.")
     ] = False,
@@ -33,15 +40,58 @@ def push(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Upload an encrypted data set, so that jobs can use it.
+    """Upload encrypted data sets, so that jobs can use them.
 
-    If the upload is interrupted, run the command again, and it sends only the missing parts.
+    If an upload is interrupted, run the command again, and it sends only the missing parts.
 
     If a restored ledger has lost an earlier push, give the stored data set's digest instead of the file.
     """
     with output.client_of(profile, passphrase_file) as client, bars() as report:
-        found = client.data_push(file, connections=connections, verify=verify, progress=report)
-    show_data_set(found, as_json)
+        upload = partial(client.data_push, connections=connections, verify=verify)
+        if more:
+            outcomes = _push_several(upload, [file, *more], report)
+        else:
+            found = upload(file, progress=report)
+    if more:
+        _show_pushes(outcomes, as_json)
+    else:
+        show_data_set(found, as_json)
+
+
+def _push_several(
+    upload: Callable[..., DataSet], files: Sequence[Path], report: ProgressCallback
+) -> dict[Path, DataSet | KeyquorumError]:
+    """Small files share their round trips. A large one fills the link by itself, so those take turns."""
+    from keyquorum_core.datasets.body import BLOCK_BYTES
+
+    large_upload = threading.Lock()
+
+    def push_one(path: Path) -> DataSet:
+        if not os.path.isfile(path) or os.path.getsize(path) <= BLOCK_BYTES:
+            return upload(path)
+        with large_upload:
+            return upload(path, progress=lambda progress: report(replace(progress, part=path.name)))
+
+    return dict(in_threads(push_one, list(dict.fromkeys(files))))
+
+
+def _show_pushes(outcomes: Mapping[Path, DataSet | KeyquorumError], as_json: bool) -> None:
+    failed = {path: outcome for path, outcome in outcomes.items() if isinstance(outcome, KeyquorumError)}
+    pushed = {path: outcome for path, outcome in outcomes.items() if not isinstance(outcome, KeyquorumError)}
+    if as_json:
+        output.emit(
+            {
+                "pushed": [stored.as_dict() | {"file": str(path)} for path, stored in pushed.items()],
+                "failed": [{"file": str(path), "error": error.as_dict()} for path, error in failed.items()],
+            }
+        )
+    else:
+        if pushed:
+            _show_list(list(pushed.values()), as_json=False)
+        for path, error in failed.items():
+            output.note(f"{path} was not pushed: {error.for_people()}")
+    if failed:
+        raise typer.Exit(1)
 
 
 def list_data_sets(
@@ -114,18 +164,20 @@ def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as
     warn_of_earlier_rule(record, client.profile.quorum)
     target = record.epoch
     listed = [each for each in client.data_sets() if each.key_id == key and not each.earlier_identity]
+    due = [stored for stored in listed if stored.epoch < target and epoch in (0, stored.epoch)]
+
+    def rewrap(stored: DataSet) -> tuple[str, DataSet]:
+        return _confirmed_name(client, stored), client.data_rewrap(stored.digest, to_epoch=target)
+
     done, failed = [], []
-    for each in listed:
-        if each.epoch >= target or epoch not in (0, each.epoch):
-            continue
-        try:
-            what = _confirmed_name(client, each)
-            moved = client.data_rewrap(each.digest, to_epoch=target)
-            done.append({**moved.as_dict(), "complete": each.complete})
+    for stored, outcome in in_threads(rewrap, due):
+        if isinstance(outcome, KeyquorumError):
+            failed.append({"name": stored.name, "error": outcome.as_dict()})
+            output.note(f"{stored.name}: {outcome.for_people()}")
+        else:
+            what, moved = outcome
+            done.append({**moved.as_dict(), "complete": stored.complete})
             output.note(f"{what} is now under epoch {target}")
-        except KeyquorumError as error:
-            failed.append({"name": each.name, "error": error.as_dict()})
-            output.note(f"{each.name}: {error.for_people()}")
     if as_json:
         output.emit({"rewrapped": done, "failed": failed, "listed_by_coordinator": [each.name for each in listed]})
     else:

@@ -14,6 +14,7 @@ from keyquorum.cluster.backup_cover import backup_cover
 from keyquorum.cluster.files.known_keys import KnownKeys, Location
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
+from keyquorum.data.concurrency import DATA_SETS_AT_ONCE
 from keyquorum.data.encryption import describe_own
 from keyquorum.data.file import DataFile
 from keyquorum.data.migration.moves import Moves
@@ -26,7 +27,9 @@ from keyquorum.legacy.protocol import protocol_of
 from keyquorum.services.methods import ServiceMethods
 from keyquorum.services.record import ServiceRecord
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_runtime.waiting import end_tasks
 
+_REWRAPPED: Final = ("data set", "file")
 _PAUSES: Final = (0.5, 1.5)
 """Seconds between looks at what is still registered. A custodian outside the quorum may be a moment behind."""
 
@@ -161,13 +164,29 @@ def _data_moves(newest: KeyRecord, holdings: _Holdings, moves: Moves) -> Iterato
 
 async def _run(due: Sequence[_Move], key_id: str, outcome: Migration) -> set[str]:
     """Returns the kinds of things that have failed. One failure does not stop the other moves."""
+    results: dict[int, str | KeyquorumError] = {}
+
+    async def take_turns(moves: Iterator[tuple[int, _Move]]) -> None:
+        for position, move in moves:
+            try:
+                results[position] = await move.run()
+            except KeyquorumError as error:
+                results[position] = error
+
+    rewraps = iter([(position, move) for position, move in enumerate(due) if move.kind in _REWRAPPED])
+    lanes = [asyncio.create_task(take_turns(rewraps)) for _ in range(DATA_SETS_AT_ONCE)]
+    try:
+        await asyncio.gather(*lanes)
+    finally:
+        await end_tasks(lanes)
+    await take_turns((position, move) for position, move in enumerate(due) if move.kind not in _REWRAPPED)
     failed = set()
-    for move in due:
-        try:
-            outcome.moved.append(MigrationItem(move.kind, move.name, key_id, await move.run()))
-        except KeyquorumError as error:
+    for position, move in enumerate(due):
+        if isinstance(result := results[position], str):
+            outcome.moved.append(MigrationItem(move.kind, move.name, key_id, result))
+        else:
             failed.add(move.kind)
-            outcome.left.append(MigrationItem(move.kind, move.name, key_id, error.for_people()))
+            outcome.left.append(MigrationItem(move.kind, move.name, key_id, result.for_people()))
     return failed
 
 

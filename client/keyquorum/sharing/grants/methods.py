@@ -7,9 +7,11 @@ import logging
 import os
 import re
 import secrets
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from keyquorum.cluster.arguments import Time, unix_time, words, wrong
 from keyquorum.cluster.files.keyfiles import read_public_keys
@@ -24,7 +26,8 @@ from keyquorum.legacy.protocol import protocol_of
 from keyquorum.legacy.receipts import revoke_grant
 from keyquorum.sharing.grants.named_data import (
     GrantRecord,
-    find_data,
+    confirm_name,
+    fetch_header,
     grants_after,
     perhaps_foreign,
     resolve,
@@ -44,6 +47,26 @@ from keyquorum_runtime.waiting import meanwhile
 
 _ID = re.compile("[0-9a-f]{32}")
 _LOG = logging.getLogger("keyquorum")
+
+
+@dataclass(frozen=True, slots=True)
+class _EarlierGrants:
+    """What was known about a data set's grants before a new one was listed."""
+
+    active: Sequence[Grant]
+    revoked: Collection[str]
+    """The ids of grants to the same grantee whose revocation the custodians confirm."""
+
+
+async def _earlier_grants(
+    listing: DataSetChanges | None, header: DataSetHeader, to: str, stored: Awaitable[Sequence[GrantRecord]]
+) -> _EarlierGrants:
+    known = [record for record in await stored if record.grant.data_sha256 == header.digest]
+    # Custodians end the grants that are in no list, also if the coordinator leaves them out here.
+    active = [record.grant for record in known if record.state == "active"]
+    # The coordinator could call a grant revoked, to hide that this command ends it.
+    claimed = [record.id for record in known if record.state == "revoked" and record.grant.to == to]
+    return _EarlierGrants(active, () if listing is None else await listing.surely_ended(header, claimed))
 
 
 class GrantMethods:
@@ -102,36 +125,57 @@ class GrantMethods:
             expected = "no identity, images, runs, nodes or review, and a digest from `grant digest --legacy`"
             raise wrong("legacy", expected, legacy)
         owner = await self._session.unlocked("owner")
-        async with meanwhile(self._grantee(to, identity, legacy=legacy)) as grantee:
-            header = await find_data(self._session, data)
-            await require_own(self._session, header)
-            fingerprint, stated_by = await grantee
-        now = int(self._session.clock())
-        grant = Grant(
-            data_sha256=header.digest,
-            to=to,
-            issued_at=now,
-            not_after=unix_time(until, "until", now),
-            nonce=secrets.token_hex(16),
-            entrypoint_sha256=entrypoint_sha256 or "",
-            regions=tuple(sorted(set(words(regions, "regions") or ()))),
-            outputs=dict(outputs or {}),
-            to_identity=fingerprint,
-            images=(images,) if isinstance(images, str) else tuple(sorted(words(images, "images") or ())),
-            runs=runs,
-            nodes=nodes,
-            review_outputs=owner.recipient.public if review_outputs else b"",
-            decrypt=decrypt,
-            listed=not legacy and protocol_of(self._session.profile.roster).listed_grants,
-        )
-        if grant.not_after <= now:
-            raise wrong("until", "a time in the future", until)
-        for name in grant.outputs:
-            check_name(name)
-        made = await self.add_grant(header, grant, stated_by=stated_by)
-        for gap in grant.gaps:
+
+        def grant_for(header: DataSetHeader, fingerprint: str) -> Grant:
+            now = int(self._session.clock())
+            grant = Grant(
+                data_sha256=header.digest,
+                to=to,
+                issued_at=now,
+                not_after=unix_time(until, "until", now),
+                nonce=secrets.token_hex(16),
+                entrypoint_sha256=entrypoint_sha256 or "",
+                regions=tuple(sorted(set(words(regions, "regions") or ()))),
+                outputs=dict(outputs or {}),
+                to_identity=fingerprint,
+                images=(images,) if isinstance(images, str) else tuple(sorted(words(images, "images") or ())),
+                runs=runs,
+                nodes=nodes,
+                review_outputs=owner.recipient.public if review_outputs else b"",
+                decrypt=decrypt,
+                listed=not legacy and protocol_of(self._session.profile.roster).listed_grants,
+            )
+            if grant.not_after <= now:
+                raise wrong("until", "a time in the future", until)
+            for name in grant.outputs:
+                check_name(name)
+            return grant
+
+        made = await self._create(data, to, self._grantee(to, identity, legacy=legacy), grant_for)
+        for gap in made.grant.gaps:
             _LOG.warning("warning: grant %s: %s", made.id, gap)
         return made
+
+    async def _create(
+        self,
+        data: str,
+        to: str,
+        find_grantee: Coroutine[Any, Any, tuple[str, Roster | None]],
+        grant_for: Callable[[DataSetHeader, str], Grant],
+    ) -> GrantRecord:
+        """Ask each question as soon as it can be asked, and add the grant when all are answered."""
+        async with AsyncExitStack() as stack:
+            grantee = await stack.enter_async_context(meanwhile(find_grantee))
+            listing = await DataSetChanges.of(self._session)
+            stored = await stack.enter_async_context(meanwhile(self._replaceable(listing)))
+            header = await fetch_header(self._session, data)
+            await require_own(self._session, header)
+            if listing is not None:
+                await stack.enter_async_context(listing.reading_ahead(header, to))
+            earlier = await stack.enter_async_context(meanwhile(_earlier_grants(listing, header, to, stored)))
+            await confirm_name(self._session, data, header)
+            fingerprint, stated_by = await grantee
+            return await self._add(listing, header, grant_for(header, fingerprint), await earlier, None, stated_by)
 
     async def _grantee(
         self, name: str, given: str | os.PathLike[str] | None, *, legacy: bool
@@ -159,16 +203,30 @@ class GrantMethods:
         """Sign a grant, list it in the ledger, and give it to the coordinator. It fails if ``unless`` was listed.
 
         ``stated_by`` is the roster whose custodians have named the grantee's identity."""
-        owner, connection, listing = (
-            await self._session.unlocked("owner"),
-            self._session.connection("owner"),
-            await DataSetChanges.of(self._session),
-        )
+        listing = await DataSetChanges.of(self._session)
+        earlier = await _earlier_grants(listing, header, grant.to, self._replaceable(listing))
+        return await self._add(listing, header, grant, earlier, unless, stated_by)
+
+    async def _replaceable(self, listing: DataSetChanges | None) -> Sequence[GrantRecord]:
+        """The stored grants, unless the ledger lists none, so that a new grant replaces nothing."""
+        return () if listing is None else await self._stored_grants()
+
+    async def _add(
+        self,
+        listing: DataSetChanges | None,
+        header: DataSetHeader,
+        grant: Grant,
+        earlier: _EarlierGrants,
+        unless: Grant | None,
+        stated_by: Roster | None,
+    ) -> GrantRecord:
+        owner, connection = await self._session.unlocked("owner"), self._session.connection("owner")
         if header.description.owner_identity != owner.identity.public:
             grant = replace(grant, signer=owner.identity.public)
         rival = replace(unless, signer=grant.signer).id if unless else ""
         # The coordinator gets the grant only after the ledger has listed it, so a failure here leaves nothing usable.
-        decided, replaced = (True, ()) if listing is None else await self._list(listing, header, grant, rival)
+        decided, replaced = (True, ()) if listing is None else await listing.grant(header, grant, rival, earlier.active)
+        replaced = tuple(grant_id for grant_id in replaced if grant_id not in earlier.revoked)
         for each in replaced:
             ends = (
                 "ends wherever the new one is in force"
@@ -188,19 +246,6 @@ class GrantMethods:
             _LOG.warning("warning: grant %s was signed, and may be in force in spite of this error", grant.id)
             raise
         return GrantRecord(grant, owner.name, header.description.name, "active" if decided else "pending", replaced)
-
-    async def _list(
-        self, listing: DataSetChanges, header: DataSetHeader, grant: Grant, rival: str
-    ) -> tuple[bool, tuple[str, ...]]:
-        """List a grant. Returns whether it is decided, and the replaced grants that were not revoked before."""
-        known = [each for each in await self._stored_grants() if each.grant.data_sha256 == header.digest]
-        # Custodians end the grants that are in no list, also if the coordinator leaves them out here.
-        active = [each.grant for each in known if each.state == "active"]
-        # The coordinator could call a grant revoked, to hide that this command ends it.
-        claimed = [each.id for each in known if each.state == "revoked" and each.grant.to == grant.to]
-        revoked = await listing.surely_ended(header, claimed)
-        decided, replaced = await listing.grant(header, grant, rival, active)
-        return decided, tuple(each for each in replaced if each not in revoked)
 
     async def fingerprint_of(self, name: str, given: str | os.PathLike[str] | None = None) -> str:
         """The fingerprint of an owner: the one that the caller gave, or the one that a quorum of custodians signs."""
@@ -313,7 +358,7 @@ class GrantMethods:
                 await asyncio.gather(known, return_exceptions=True)
                 raise
             me = self._session.profile.principal("owner").name
-            if not any((each.id, each.owner) == (grant_id, me) for each in map(self._record, await known)):
+            if not any((each.id, each.owner) == (grant_id, me) for each in map(self._record, (await known).grants)):
                 step = "See `keyquorum grant list`. If you did make it, it is revoked all the same."
                 raise StateError(Reason.NOT_FOUND, "the coordinator knows no such grant of yours", next_step=step)
             return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from keyquorum.cluster.inheritance import require_own, require_owners_header
@@ -54,20 +54,20 @@ class GrantRecord:
         return {**about, **write_members(grant), **limits, "gaps": list(grant.gaps), "replaces": list(self.replaces)}
 
 
-async def grants_after(session: Session, after: str) -> Sequence[pb.StoredGrant]:
+async def grants_after(session: Session, after: str) -> pb.ListGrantsResponse:
     """One page of the caller's grants, by id, NOT VERIFIED."""
     connection = session.connection("owner")
-    return shown(await connection.unary(connection.sealing.ListGrants, pb.ListGrantsRequest(after=after))).grants
+    return shown(await connection.unary(connection.sealing.ListGrants, pb.ListGrantsRequest(after=after)))
 
 
 async def stored_grants(session: Session) -> list[pb.StoredGrant]:
     """The grants from the caller and to it, NOT VERIFIED."""
     found: list[pb.StoredGrant] = []
     after = ""
-    while page := await grants_after(session, after):
-        found += page
-        last = Grant.peek(page[-1].grant).id
-        if last <= after:
+    while (page := await grants_after(session, after)).grants:
+        found += page.grants
+        last = Grant.peek(page.grants[-1].grant).id
+        if page.is_last or last <= after:
             break
         after = last
     return found
@@ -78,6 +78,13 @@ async def find_data(session: Session, reference: str) -> DataSetHeader:
 
     A name alone never means another owner's data, so another owner cannot put data into a job by granting it.
     """
+    header = await fetch_header(session, reference)
+    await confirm_name(session, reference, header)
+    return header
+
+
+async def fetch_header(session: Session, reference: str) -> DataSetHeader:
+    """The first half of :func:`find_data`. The header may be that of an earlier data set with this name."""
     me, connection = await session.unlocked("owner"), session.connection("owner")
     owner, _, name = reference.rpartition("/")
     owner = owner or me.name
@@ -91,9 +98,13 @@ async def find_data(session: Session, reference: str) -> DataSetHeader:
         await require_own(session, header)
     elif not SHA256_HEX.fullmatch(name):  # the coordinator could invent an identity, and list the name under it
         await require_owners_header(session, header)
-    if not SHA256_HEX.fullmatch(name):
-        await require_meant(session, header)
     return header
+
+
+async def confirm_name(session: Session, reference: str, header: DataSetHeader) -> None:
+    """The second half of :func:`find_data`: a quorum must state that the name means this data set now."""
+    if not SHA256_HEX.fullmatch(reference.rpartition("/")[2]):
+        await require_meant(session, header)
 
 
 async def resolve(session: Session, settings: JobSettings, known: Mapping[str, str] | None = None) -> JobSettings:
