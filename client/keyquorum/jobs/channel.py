@@ -108,12 +108,19 @@ class ChannelDialer:
         self._connection: grpc.aio.Channel | None = None
         self._retired: set[asyncio.Task[None]] = set()
 
+    def prepare(self) -> grpc.aio.Channel:
+        """Begin to connect in the background, so that the next attempt need not wait for the TLS handshake."""
+        if self._connection is None:
+            self._connection = self._connect()
+            self._connection.get_state(try_to_connect=True)
+        return self._connection
+
     async def open(self, target: str, verify: Verify, owner: RecipientKey | None) -> AttestedChannel:
         """Make one attempt. ``owner`` is None for a service.
 
         After :class:`UnavailableError`, the next attempt has a new connection: the worker can wait at another
         coordinator behind the same address."""
-        connection = self._connection = self._connection or self._connect()
+        connection = self.prepare()
         stream = Stream(as_unverified(ChannelsStub(connection).Connect()), self._explain)
         try:
             return await self._handshake(stream, target, verify, owner)

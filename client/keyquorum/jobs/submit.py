@@ -234,7 +234,7 @@ async def send(
                 if error.reason is not Reason.STATE:
                     raise
         if committed is None:
-            await upload(connection, job, "bundle", bundle, progress, until=until)
+            await upload(connection, job, "bundle", bundle, progress, until=until, is_new=True)
             committed = await commit(bundle)
     await apart.remember(job)
     return replace(job_from_wire(committed, owner.owner_identity, job, reader=owner.identity), manifest=whole)

@@ -69,8 +69,10 @@ async def upload(
     progress: ProgressCallback,
     *,
     until: float = 0.0,
+    is_new: bool = False,
 ) -> None:
-    """Upload ``source``. Calling it again is harmless.
+    """Upload ``source``. Calling it again is harmless. If it ``is_new``, the first attempt does not ask the store
+    where to continue.
 
     Raises :class:`RefusedError` (``ARTIFACT``) if the store has or reports other data, and the last error if the
     attempts do not succeed by the unix time ``until``.
@@ -82,9 +84,12 @@ async def upload(
     transfer = ArtifactTransfer(connection, job_id, kind, backoff=backoff, waits=waits, stall_seconds=STALL_SECONDS)
 
     async def attempt() -> pb.ArtifactState:
-        nonlocal furthest, outdated
-        request = pb.StatArtifactRequest(job_id=job_id, kind=kind)
-        state = hint(await connection.unary(connection.artifacts.Stat, request, waits=waits))
+        nonlocal furthest, outdated, is_new
+        if is_new:
+            state, is_new = pb.ArtifactState(), False
+        else:
+            request = pb.StatArtifactRequest(job_id=job_id, kind=kind)
+            state = hint(await connection.unary(connection.artifacts.Stat, request, waits=waits))
         if state.complete:
             return state
         if state.committed > size:

@@ -76,9 +76,12 @@ class FrameExchange:
             raise _invalid()
         return frame.number
 
-    async def start(self, initializer: PickledCall) -> BaseException | None:
-        """Have the job run its initializer, unless it has done so. Returns the initializer's exception."""
+    async def send_start(self, initializer: PickledCall) -> None:
+        """Have the job run its initializer, unless it has done so."""
         await self._send(self._frames_of(FrameKind.START, self.first_number, initializer))
+
+    async def started(self) -> BaseException | None:
+        """Read the answer to :meth:`send_start`, which follows the first frame. Returns the initializer's exception."""
         frame = await self._next_answer()
         if frame.kind == FrameKind.GOODBYE:
             raise UnavailableError(Reason.UNAVAILABLE, "the job has ended, because it was idle")

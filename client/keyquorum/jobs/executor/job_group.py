@@ -21,6 +21,7 @@ from typing import Any, Final
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import Duration, seconds, words, wrong
 from keyquorum.cluster.session import Session
+from keyquorum.jobs.channel import ChannelDialer
 from keyquorum.jobs.executor.frames import JobProcessState
 from keyquorum.jobs.executor.function_job import FunctionJob, Packages, program_files
 from keyquorum.jobs.executor.pool import CallPool, PendingCall
@@ -206,13 +207,17 @@ class JobGroup:
         self._hopeful_places = 0
         self._closing = asyncio.Event()
         self._aborting = asyncio.Event()
+        if not self._session.profile.roster.is_at_least("0.4"):
+            await self._require_channels()
+        self._task = asyncio.create_task(self._run(await self._submit_job()))
+        atexit.register(self._at_exit)
+
+    async def _require_channels(self) -> None:
         connection = self._session.connection("owner")
         cluster = hint(await connection.unary(connection.cluster.Describe, DescribeClusterRequest()))
         if not cluster.HasField("channels_port"):
             step = "Ask its admin to upgrade it."
             raise UnavailableError(Reason.UNSUPPORTED, "this coordinator's release has no executors", next_step=step)
-        self._task = asyncio.create_task(self._run(await self._submit_job()))
-        atexit.register(self._at_exit)
 
     async def _run(self, first: WarmJob) -> None:
         others = [None] * (self._settings.max_workers - 1)
@@ -284,7 +289,7 @@ class JobGroup:
         return None
 
     async def _drop(self, job: WarmJob) -> None:
-        await job.cancel()
+        await job.close()
         del self._jobs[job.id]
 
     async def _start_failed(self, error: Exception) -> bool:
@@ -304,9 +309,16 @@ class JobGroup:
         settings = self._settings
         arguments = PYTHON, CHANNEL, str(settings.idle_seconds), "show" if settings.show_output else "hide"
         entrypoint = "python", "-m", "keyquorum_calls.relay", *arguments
-        job = await settings.job.submit(self._client, {**self._files, **program_files()}, entrypoint, "executor")
+        connection = self._session.connection("owner")
+        dialer = ChannelDialer(connection.own_channel, connection.error, self._session.clock)
+        try:
+            dialer.prepare()
+            job = await settings.job.submit(self._client, {**self._files, **program_files()}, entrypoint, "executor")
+        except BaseException:
+            await dialer.close()
+            raise
         state = JobProcessState(self._samples, allow_pickle=settings.job.allow_pickle, show_output=settings.show_output)
-        self._jobs[job.id] = WarmJob(self._client, self._session, job.id, job.job.manifest, state)
+        self._jobs[job.id] = WarmJob(self._client, self._session, job.id, job.job.manifest, state, dialer)
         self._all_jobs.append(job.id)
         return self._jobs[job.id]
 

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -24,6 +24,7 @@ from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum.jobs.outcomes.verify import verify_worker
 from keyquorum.jobs.wait_reasons import log_reasons
+from keyquorum.jobs.watching import events_of
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, printable
 from keyquorum_core.job.manifest import Manifest, subject
@@ -36,6 +37,7 @@ _FIRST_ATTEMPTS: Final = 120
 _LATER_ATTEMPTS: Final = 40
 _QUIET_ATTEMPTS: Final = 10
 _ATTEMPT_SECONDS: Final = 0.5
+_WATCH_SECONDS: Final = 10.0
 _CANCEL_SECONDS: Final = 15.0
 _DOUBT_SECONDS: Final = 30.0
 """How long calls wait to learn whether they had begun when their channel ended."""
@@ -56,8 +58,17 @@ class WarmJob:
     """A job that was submitted with the channel and the executor's program."""
 
     def __init__(
-        self, client: AsyncClient, session: Session, job_id: str, manifest: Manifest, state: JobProcessState
+        self,
+        client: AsyncClient,
+        session: Session,
+        job_id: str,
+        manifest: Manifest,
+        state: JobProcessState,
+        dialer: ChannelDialer,
     ) -> None:
+        self._dialer = dialer
+        self._has_dialled = False
+        self._last_event = 0
         self._state = state
         self._broken: _BrokenLane | None = None
         self._client = client
@@ -72,16 +83,13 @@ class WarmJob:
 
     async def serve(self, pool: CallPool, initializer: PickledCall) -> None:
         """Returns when the job has left by itself. Raises the reason why it is of no more use."""
-        connection = self._session.connection("owner")
-        dialer = ChannelDialer(connection.own_channel, connection.error, self._session.clock)
         try:
             while not self._has_ended:
-                with closing(await self._reach(dialer)) as channel:
+                with closing(await self._reach()) as channel:
                     self._note_machine(channel.proven.worker.leaf.recipient_sha256)
                     await self._converse(FrameExchange(channel, self._state), pool, initializer)
         finally:
             self._settle(0)
-            await dialer.close()
 
     def _note_machine(self, recipient: str) -> None:
         if self.was_ready and recipient != self._recipient:
@@ -90,8 +98,13 @@ class WarmJob:
 
     async def _converse(self, conversation: FrameExchange, pool: CallPool, initializer: PickledCall) -> None:
         try:
-            self._settle(await conversation.last_begun())
-            failure = await conversation.start(initializer)
+            if self._broken is None:  # no call depends on the job's first frame, so nothing waits for it
+                await conversation.send_start(initializer)
+                await conversation.last_begun()
+            else:
+                self._settle(await conversation.last_begun())
+                await conversation.send_start(initializer)
+            failure = await conversation.started()
         except UnavailableError:  # no call is lost, and the job's state shows what has happened
             await asyncio.sleep(_ATTEMPT_SECONDS)
             return
@@ -165,16 +178,21 @@ class WarmJob:
             details={"job": self.id},
         )
 
-    async def _reach(self, dialer: ChannelDialer) -> AttestedChannel:
+    async def _reach(self) -> AttestedChannel:
         """Only attempts count that are made while the coordinator says that the job runs."""
         owner = await self._session.unlocked("owner")
         key = owner.recipient_for(suite_of(self._manifest.owner_hpke))
         attempts = _LATER_ATTEMPTS if self.was_ready else _FIRST_ATTEMPTS
+        if not self._has_dialled:  # the coordinator waits a moment for the worker, and a free one starts that soon
+            self._has_dialled = True
+            with suppress(UnavailableError):
+                return await self._dialer.open(self.id, self._verify, key)
         while True:
+            self._dialer.prepare()
             await self._wait_until_running()
             began = time.monotonic()
             try:
-                return await dialer.open(self.id, self._verify, key)
+                return await self._dialer.open(self.id, self._verify, key)
             except UnavailableError as error:
                 attempts -= 1
                 if attempts % _LATER_ATTEMPTS == _LATER_ATTEMPTS - _QUIET_ATTEMPTS:
@@ -187,7 +205,6 @@ class WarmJob:
 
     async def _wait_until_running(self) -> None:
         connection = self._session.connection("owner")
-        began = time.monotonic()
         telling = asyncio.create_task(log_reasons(connection, self.id))
         try:
             while True:
@@ -195,14 +212,32 @@ class WarmJob:
                     state = hint(
                         await connection.unary(connection.jobs.Get, GetJobRequest(job_id=self.id), waits=self._tell)
                     ).state
+                if not _is_awaited(state):
+                    state = await self._next_awaited_state()
                 if state == "running":
                     return
                 if state in FINAL_STATES:
                     self._has_ended = True
                     raise await self._why_ended()
-                await asyncio.sleep(min(2.0, 0.02 + (time.monotonic() - began) / 10))
         finally:
             telling.cancel()
+
+    async def _next_awaited_state(self) -> str:
+        """Watch the job's events. Returns an empty string after a while, because a restored coordinator can have fewer
+        events than were read before."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_WATCH_SECONDS):
+                try:
+                    async with aclosing(
+                        events_of(self._session.connection("owner"), self.id, self._last_event)
+                    ) as events:
+                        async for event in events:
+                            self._last_event = event.sequence
+                            if _is_awaited(event.state):
+                                return event.state
+                except KeyquorumError:  # the caller's next question reports a lasting error
+                    await asyncio.sleep(_ATTEMPT_SECONDS)
+        return ""
 
     def _tell(self, error: KeyquorumError) -> None:
         if error.message != self._told:
@@ -236,8 +271,9 @@ class WarmJob:
         record = await session.certified(connection, manifest.key_id, manifest.epoch)
         return Proven(manifest, worker, record.policy.lease_seconds)
 
-    async def cancel(self) -> None:
-        """Free the job's worker. A failure is only logged."""
+    async def close(self) -> None:
+        """Close the connection, and free the job's worker. A failure is only logged."""
+        await self._dialer.close()
         if self._has_ended:
             return
         try:
@@ -247,3 +283,7 @@ class WarmJob:
             pass
         except (KeyquorumError, TimeoutError, RuntimeError):  # an exiting Python starts no thread
             _LOG.warning("warning: job %s may not be cancelled. It ends by itself when it is idle", self.id)
+
+
+def _is_awaited(state: str) -> bool:
+    return state == "running" or state in FINAL_STATES
