@@ -1,12 +1,13 @@
-"""A cluster of release 0.2 or 0.3 follows docs/guides/operator/upgrading.md while a service and a granted job run.
+"""A cluster of an earlier release follows docs/guides/operator/upgrading.md while a service and a granted job run.
 
-The suite upgrades release 0.3. ``make soak`` also upgrades release 0.2, in three orders.
+The suite upgrades release 0.4 in one order. ``make soak`` also tries two other orders, and releases 0.2 and 0.3.
 """
 
 from __future__ import annotations
 
 import asyncio
 import shutil
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,9 +21,10 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.legacy import revocation_lists
 from tests.support import releases
 from tests.support.agents import Agent
-from tests.support.cluster import eventually
+from tests.support.cluster import Running, eventually
 from tests.support.custodian import PASSPHRASE
 from tests.support.processes import two_owners
+from tests.support.processes.gateway import Gateway, allow, b64
 from tests.support.processes.mixed import KEY, MixedCluster, mixed_cluster
 
 pytestmark = pytest.mark.slow
@@ -231,6 +233,7 @@ def test_grants_services_and_revocations_outlast_the_upgrade_and_a_custodian(
             scene.renewed(agent, job=False)
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_a_job_a_grant_and_a_service_outlast_the_upgrade_of_release_3(tmp_path: Path) -> None:
     with mixed_cluster(tmp_path, releases.THIRD, with_key=False) as mixed:
@@ -261,3 +264,65 @@ def test_a_job_a_grant_and_a_service_outlast_the_upgrade_of_release_3(tmp_path: 
             mixed.run_job()
             private, granted = (each.signed.options for each in client.jobs(limit=2))
         assert (private.private, granted.private, private.version, granted.version) == (True, False, 2, 2)
+
+
+class SecretsInUse:
+    """An application that stores secrets through a gateway of the older release, and reads all of them back."""
+
+    def __init__(self, scene: Scene) -> None:
+        mixed, config = scene.mixed, scene.files / "gateway.toml"
+        self._token = allow(config, "shop", KEY)
+        running = Running(scene.layout, mixed.cluster)
+        self.gateway = Gateway(running, config, spawn=subprocess.Popen)
+        self.gateway.process.environment["PYTHONPATH"] = mixed.old
+        self._stored: dict[str, str] = {}
+
+    def use(self, name: str) -> None:
+        plaintext = b64(name.encode())
+        self._stored[self.gateway.data(self._token, f"encrypt/{KEY}", plaintext=plaintext)["ciphertext"]] = plaintext
+        for ciphertext, expected in self._stored.items():
+            assert self.gateway.data(self._token, f"decrypt/{KEY}", ciphertext=ciphertext)["plaintext"] == expected
+
+    def upgrade(self) -> None:
+        self.gateway.process.stop()
+        del self.gateway.process.environment["PYTHONPATH"]
+        self.gateway.start()
+
+
+@pytest.mark.sampled(1)
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("order", ORDERS[::-1])
+def test_a_job_a_gateway_and_a_service_outlast_the_upgrade_of_release_4(tmp_path: Path, order: tuple[str, ...]) -> None:
+    with mixed_cluster(tmp_path, releases.FOURTH, with_key=False) as mixed:
+        scene = Scene(mixed)
+        stored = scene.submit("granted", "--wait", "--out", scene.files / "before", old=True)
+        scene.grant("long", "import time; time.sleep(1700)", old=True)
+        long, secrets = scene.submit("long", old=True), SecretsInUse(scene)
+        with scene.agent("kept", old=True) as agent, secrets.gateway:
+            scene.renewed(agent)
+            secrets.use("before")
+            for name in order:
+                mixed.upgrade(name)
+                scene.renewed(agent)
+                secrets.use(name)
+                # Today's client overlaps its requests, and must work with each mixture of nodes.
+                file = mixed.encrypt()
+                with mixed.connect() as client:
+                    pushed = client.data_push(file)
+                    client.grant_create(pushed.name, to="hospital", until="1h", decrypt=True)
+                    client.data_remove(pushed.name, force=True)
+                mixed.decrypt(file, old=True)
+            secrets.upgrade()
+            secrets.use("after")
+
+        with scene.agent("kept") as agent, mixed.connect() as client:
+            agent.ready()
+            eventually(scene.serves, "every custodian signs that it serves", 120)
+            assert client.job(long).state == "running"
+            client.cancel(long)
+            with client.result(stored) as result:
+                assert result.files["mean"] == b"40.0"
+        scene.grant("after")
+        scene.run("after")
+        scene.grant("late", old=True)
+        scene.run("late", old=True)
