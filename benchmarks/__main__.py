@@ -50,6 +50,7 @@ Part = Callable[[Path], dict[str, object]]
 
 PUBLISHED: dict[str, Part] = {
     "peers": peers.measure,
+    "round-trips": round_trips.measure,
     "executor": executor.measure,
     "gateway": gateway.measure,
     "job": jobs.measure,
@@ -73,7 +74,6 @@ PUBLISHED: dict[str, Part] = {
 
 PARTS: dict[str, Part] = PUBLISHED | {
     "release": release.measure,
-    "round-trips": round_trips.measure,
     "gate": gate.measure,
     "tunnel": tunnel.measure,
     "transfer": client.measure_transfers,

@@ -54,7 +54,6 @@ def measure(scratch: Path) -> dict[str, object]:
     floor = _mib(subprocess.check_output([sys.executable, "-c", FLOOR], text=True), "VmRSS")
     memory = _mib(status, "VmRSS") + extra
     return {
-        "target": "under 60 MiB; no measurable idle_cpu_percent",
         "ready_s": ready,
         "resident_mib": memory,
         "keeper_mib": extra,

@@ -38,7 +38,6 @@ ASSOCIATED_DATA = b"keyquorum benchmark"
 MIB = 1 << 20
 ROUNDS = 5
 MEMORY_SIZES = (1 * MIB, 64 * MIB, 2048 * MIB)
-TARGET_RATIO = 0.7
 
 
 class NullSink:
@@ -226,7 +225,6 @@ def measure(total_bytes: int = 512 * MIB) -> dict[str, Any]:
         },
         "ratio": ratios,
         "lowest_ratio": min(ratios.values()),
-        "target_ratio": TARGET_RATIO,
         "peak_memory_growth": {f"{size // MIB} MiB": _memory(size) for size in MEMORY_SIZES},
     }
 
@@ -250,7 +248,7 @@ def main() -> int:
         for name in ("cryptography_openssl", "openssl_speed"):
             if floor[f"{name}_{direction}_gb_per_s"] is not None:
                 rate, ratio = floor[f"{name}_{direction}_gb_per_s"], result["ratio"][f"{direction}_to_{name}"]
-                print(f"    {name:<22} {rate:6.2f} GB/s, ratio {ratio:.2f} (target {TARGET_RATIO})")
+                print(f"    {name:<22} {rate:6.2f} GB/s, ratio {ratio:.2f}")
     print(f"decrypt from memory, including a copy: {result['decrypt_from_memory_gb_per_s']:.2f} GB/s")
     for size, growth in result["peak_memory_growth"].items():
         print(f"peak memory growth at {size:>8}: {growth or 'not measured on this system'}")

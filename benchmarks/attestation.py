@@ -62,8 +62,6 @@ from tests.support.vendors import azure, intel_vendor, nitro_vendor, nvidia, nvs
 
 ROUNDS = 15
 ROUND_SECONDS = 0.05
-TARGET_RATIO = 1.5
-CACHED_TARGET_MICROSECONDS = 50
 _PSS = padding.PSS(padding.MGF1(hashes.SHA384()), 48)
 
 Call = Callable[[], object]
@@ -94,7 +92,6 @@ def _compare(product: Call, floor: Call, *, before: Call | None = None) -> dict[
         "verify_us": round(ours, 1),
         "native_us": round(theirs, 1),
         "ratio": round(ours / theirs, 2),
-        "target": f"at most {TARGET_RATIO}",
     }
 
 
@@ -233,7 +230,6 @@ def _checkquote() -> dict[str, object]:
         "start_up_us": round(start_up),
         "native_us": round(whole - start_up),
         "ratio": round(ours / max(whole - start_up, 1e-3), 2),
-        "target": f"at most {TARGET_RATIO}",
     }
 
 
@@ -347,7 +343,6 @@ def _kept() -> dict[str, object]:
             committee.close()
     return {
         "kept_us": round(kept, 2),
-        "target": f"under {CACHED_TARGET_MICROSECONDS}",
     }
 
 

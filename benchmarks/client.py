@@ -95,7 +95,6 @@ def measure_transfers(scratch: Path) -> dict[str, object]:
         "cp_ms": cp,
         "one_sha256_ms": sha256,
         "submit": {**submit, "ratio": submit["ms"] / cp},
-        "submit_again": {**again, "ratio_to_first": again["ms"] / submit["ms"], "target": "at most 0.1"},
+        "submit_again": {**again, "ratio_to_first": again["ms"] / submit["ms"]},
         "result": {**result, "ratio": result["ms"] / cp},
-        "target": "at most 2.5 times cp and sync",
     }

@@ -53,10 +53,10 @@ def measure(scratch: Path) -> dict[str, object]:
         copy.unlink(missing_ok=True)
         return found
 
-    def compare(floor: tuple[float, float], work: Callable[[], object], target: float) -> dict[str, object]:
+    def compare(floor: tuple[float, float], work: Callable[[], object]) -> dict[str, object]:
         ours = timed(work)
         rates = {"mib_s": round(MIB / ours[0]), "floor_mib_s": round(MIB / floor[0])}
-        return {**rates, "cpu_s": ours[1], "floor_cpu_s": floor[1], "ratio": floor[0] / ours[0], "target": target}
+        return {**rates, "cpu_s": ours[1], "floor_cpu_s": floor[1], "ratio": floor[0] / ours[0]}
 
     with Cluster(layout) as cluster, keyquorum.connect(layout.profile, passphrase=passphrase) as client:
         client.key_create("bench")
@@ -68,8 +68,8 @@ def measure(scratch: Path) -> dict[str, object]:
         floor = timed(lambda: _run("cp", "--reflink=never", file, copy))
         found: dict[str, object] = {
             "mib": MIB,
-            "disk.push": compare(floor, lambda: client.data_push(file), 0.8),
-            "disk.pull": compare(floor, lambda: client.data_pull("bench", copy), 0.8),
+            "disk.push": compare(floor, lambda: client.data_push(file)),
+            "disk.pull": compare(floor, lambda: client.data_pull("bench", copy)),
         }
         client.data_remove("bench")
         found["interrupted.push_peak_mib"] = _interrupted(layout, "data_push", file)
@@ -83,9 +83,9 @@ def measure(scratch: Path) -> dict[str, object]:
             up = timed(lambda: mc("put", "--parallel=8", "--part-size=8MiB", file, "store/bucket/floor"))
             down = timed(lambda: mc("get", "store/bucket/floor", copy))  # mc downloads over one connection
             mc("rm", "store/bucket/floor")
-            found["s3.push"] = compare(up, lambda: client.data_push(file), 0.9)
-            found["s3.pull"] = compare(down, lambda: client.data_pull("bench", copy, connections=1), 0.9)
-            found["s3.pull_8_connections"] = compare(down, lambda: client.data_pull("bench", copy), 0.9)
+            found["s3.push"] = compare(up, lambda: client.data_push(file))
+            found["s3.pull"] = compare(down, lambda: client.data_pull("bench", copy, connections=1))
+            found["s3.pull_8_connections"] = compare(down, lambda: client.data_pull("bench", copy))
     return found
 
 

@@ -27,7 +27,6 @@ from keyquorum_core.policy.policies import PolicySet, handle, load_policies
 from keyquorum_core.policy.requests import Situation
 
 POLICIES = 200
-TARGET_US = 60
 ROUNDS = 60
 CALLS = 25
 _RELEASE = 'principal is Worker, action == Action::"release", resource'
@@ -99,7 +98,7 @@ def measure(scratch: Path) -> dict[str, object]:
         "resource": {"type": "Job", "id": "j"},
         "context": {},
     }
-    out: dict[str, object] = {"policies": POLICIES, "target": f"under {TARGET_US} µs"}
+    out: dict[str, object] = {"policies": POLICIES}
     for name, make in (("controls", controls), ("unsliceable", unsliceable)):
         policies = make()
         engine = PolicyEngine(policies, bundle_digest="ab" * 32, bundle_version=1)

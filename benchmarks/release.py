@@ -65,7 +65,6 @@ JOBS = 64
 JURISDICTIONS = ("CH", "DE", "IS", "JP", "CA")
 COMMITTEES: Mapping[str, tuple[int, int]] = {"2-of-3": (2, 3), "3-of-5": (3, 5), "5-of-9": (5, 9)}
 PAUSE = 0.004
-TARGET_THROUGHPUT = 0.7
 
 
 @dataclass(frozen=True, slots=True)
@@ -400,7 +399,7 @@ async def _compare(
             "cpu_ms": _ms(percentile(spent[name], 0.5)),
         }
     out["p50_over_crypto_floor"] = over_floors(middles)
-    out["throughput_over_crypto_floor"] = {**over_floors(rates), "target": f"at least {TARGET_THROUGHPUT}"}
+    out["throughput_over_crypto_floor"] = over_floors(rates)
     out["cpu_over_crypto_floor"] = over_floors(spent)
     return out
 

@@ -119,5 +119,5 @@ def measure(scratch: Path, *, repeats: int = 5) -> dict[str, object]:
             undelayed = _median_seconds(call, (), repeats)
             added = {link: _median_seconds(call, relays, repeats) - undelayed for link, relays in links.items()}
             counts = {link: round(seconds / ROUND_TRIP_SECONDS, 1) for link, seconds in added.items()}
-            results[name] = {"undelayed_ms": round(undelayed * 1000), **counts, "target": f"{aim[0]} + {aim[1]}"}
+            results[name] = {"undelayed_ms": round(undelayed * 1000), **counts, "target": aim}
     return results

@@ -42,7 +42,6 @@ def measure(scratch: Path, rounds: int = 9) -> dict[str, object]:
         made, batch = reused.encrypt(PLAINTEXT), _all(single.encrypt_many, [PLAINTEXT] * BATCH)
         encrypt, decrypt = single.encrypt_many, single.decrypt_many
         return {
-            "target": "microseconds with reuse; thousands of keys a second in batches",
             "reused_encrypt_us": 1e6 * _seconds(partial(reused.encrypt, PLAINTEXT), 1000 * rounds),
             "reused_decrypt_us": 1e6 * _seconds(partial(reused.decrypt, made), 1000 * rounds),
             "single_encrypt_ms": 1e3 * _seconds(partial(single.encrypt, PLAINTEXT), 5 * rounds),

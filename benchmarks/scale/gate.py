@@ -46,8 +46,6 @@ MEMBERS = (("c-1", "CH"), ("c-2", "DE"), ("c-3", "IS"), ("c-4", "JP"), ("c-5", "
 THRESHOLD = 3
 SIZES = (10, 1_000_000)
 CALLERS = 64
-TARGET_ADDED = 1.2
-TARGET_THROUGHPUT = 0.75
 _BATCH = 1024
 
 
@@ -204,9 +202,9 @@ async def _measure(gated: Layout, ungated: Layout, scratch: Path, turns: int, se
         kept = [a / b for a, b in zip(rates["gated"], rates["ungated"], strict=True)]
         return {
             "p50_ms": {name: round(percentile(each, 0.5) * 1e3, 3) for name, each in p50.items()},
-            "added_over_parts": {"median": round(percentile(added, 0.5), 3), "target": f"at most {TARGET_ADDED}"},
+            "added_over_parts": {"median": round(percentile(added, 0.5), 3)},
             "per_second_by_64": {name: round(percentile(each, 0.5), 1) for name, each in rates.items()},
-            "throughput_kept": {"median": round(percentile(kept, 0.5), 3), "target": f"at least {TARGET_THROUGHPUT}"},
+            "throughput_kept": {"median": round(percentile(kept, 0.5), 3)},
         }
 
 

@@ -55,7 +55,6 @@ from keyquorum_runtime.blocks.signed_urls import StoreConnection
 
 _CONNECTIONS = 8
 _TURNS = 3
-_TARGET = 0.8
 _GIB = 1 << 30
 _READER = """
 import json, mmap, sys, time
@@ -125,7 +124,6 @@ def measure(scratch: Path, gib: float = 2, *, s3: bool = False) -> dict[str, obj
             "link": "loopback, not limited",
             **found,
             "worker_peak_mib": {"before": idle, "after": _peak_mib(worker)},
-            "target": f"at least {_TARGET} of the store's speed, with constant memory",
         }
 
 
@@ -280,7 +278,7 @@ def _limit(
     return {
         "cpu_s_per_gib": forced | {"forced": sum(forced.values()), "keyquorum": sum(job["cpu_s_per_gib"].values())},
         "highest_speed_of_store": min(1.0, len(os.sched_getaffinity(0)) / cores_for_the_store_speed),
-        "cores_for_the_target": _TARGET * cores_for_the_store_speed,
+        "cores_for_the_store_speed": cores_for_the_store_speed,
     }
 
 
