@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import io
+import struct
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
@@ -29,6 +30,14 @@ BLOCK_BYTES = 512
 _COPY_BYTES = 1 << 20
 LARGEST_FILE = 8**11 - 1  # eleven octal digits
 _END = bytes(2 * BLOCK_BYTES)
+
+_HEADER = struct.Struct("100s 8s 16s 12s 12s 8s 189s 167s")
+"""Name, mode, owner, size, time, checksum, the fields from the type to the device numbers, and prefix."""
+_OWNER = b"0000000\x00" * 2
+_TIME = b"00000000000\x00"
+_TYPE_TO_DEVICE = b"0" + bytes(100) + b"ustar\x0000" + bytes(64) + b"0000000\x00" * 2
+_BLANK_CHECKSUM = sum(b" " * 8)  # the checksum counts its own field as spaces
+_FIXED_SUM = sum(_OWNER + _TIME + _TYPE_TO_DEVICE) + _BLANK_CHECKSUM
 
 _OTHER_FORMATS = {
     b"\x1f\x8b": "gzip",
@@ -97,7 +106,12 @@ function for more files than can be open at once."""
 
 def bundle_size(files: Iterable[tuple[str, int]]) -> int:
     """The size in bytes of a bundle with files of these names and sizes."""
-    return sum(BLOCK_BYTES + size + _padding(size) for _, size in files) + len(_END)
+    return sum(entry_size(size) for _, size in files) + len(_END)
+
+
+def entry_size(size: int) -> int:
+    """How many bytes a file of this size takes in a bundle, with its header and its padding."""
+    return BLOCK_BYTES + size + _padding(size)
 
 
 def write_bundle(
@@ -139,6 +153,17 @@ def frames(files: Iterable[tuple[str, int, bool]]) -> list[tuple[bytes, str]]:
     return [*out, (padding + _END, "")]
 
 
+def size_changed(name: str, size: int, read: int) -> MalformedError:
+    """The error for a source that has given ``read`` bytes of a file, although its header states ``size``."""
+    return MalformedError(
+        Reason.BUNDLE,
+        f"the file {name} changed its size while it was read",
+        expected=f"{size} bytes",
+        actual=f"{read} bytes" if read < size else "more",
+        next_step="Write the bundle again when no program changes the folder.",
+    )
+
+
 def read_bundle(source: ByteSource, limits: BundleLimits | None = None) -> Iterator[BundleFile]:
     """The files of the bundle in ``source``, in order. Parts of a file that the caller did not read are skipped.
 
@@ -169,7 +194,7 @@ def read_bundle(source: ByteSource, limits: BundleLimits | None = None) -> Itera
         reader.finish()
         padding = block[: _padding(size)]
         _read_exactly(source, padding, "in a file's padding")
-        if any(padding):
+        if not _END.startswith(padding):
             raise MalformedError(Reason.BUNDLE, "the padding after a file is not zero", actual=name)
     _read_block(source, block)
     if any(block) or fill(source, block[:1]):
@@ -198,25 +223,26 @@ class _Guard:
         self._names = NameSet()
         self._files = 0
         self._total = 0
+        self._max_file_bytes = min(limits.max_file_bytes, LARGEST_FILE)
 
     def admit(self, name: str, size: int) -> None:
         self._files += 1
         self._total += size
-        for what, most, actual in (
-            ("files", self._limits.max_files, self._files),
-            ("bytes in one file", min(self._limits.max_file_bytes, LARGEST_FILE), size),
-            ("bytes in total", self._limits.max_total_bytes, self._total),
-        ):
-            if actual > most:
-                raise RefusedError(
-                    Reason.BUNDLE,
-                    "the bundle is over its limits",
-                    expected=f"at most {most} {what}",
-                    actual=f"{actual} {what}",
-                )
+        if self._files > self._limits.max_files:
+            raise _over_limit("files", self._limits.max_files, self._files)
+        if size > self._max_file_bytes:
+            raise _over_limit("bytes in one file", self._max_file_bytes, size)
+        if self._total > self._limits.max_total_bytes:
+            raise _over_limit("bytes in total", self._limits.max_total_bytes, self._total)
         if size < 0:
             raise MalformedError(Reason.BUNDLE, "a file's size is negative", actual=size)
         self._names.add(name)
+
+
+def _over_limit(what: str, most: int, actual: int) -> RefusedError:
+    return RefusedError(
+        Reason.BUNDLE, "the bundle is over its limits", expected=f"at most {most} {what}", actual=f"{actual} {what}"
+    )
 
 
 class _FileReader(io.RawIOBase):
@@ -238,9 +264,10 @@ class _FileReader(io.RawIOBase):
     def finish(self) -> None:
         """Skips the bytes that were not read."""
         self.close()
-        scratch = memoryview(bytearray(min(self._left, _COPY_BYTES)))
-        while self._next(scratch):
-            pass
+        if self._left:
+            scratch = memoryview(bytearray(min(self._left, _COPY_BYTES)))
+            while self._next(scratch):
+                pass
 
     def _next(self, view: memoryview) -> int:
         out = view[: self._left]
@@ -261,44 +288,30 @@ def _copy_in(name: str, size: int, source: ByteSource, sink: ByteSink, buffer: m
         write_all(sink, piece)
         left -= len(piece)
     if left or fill(source, buffer[:1]):
-        raise MalformedError(
-            Reason.BUNDLE,
-            f"the file {name} changed its size while it was read",
-            expected=f"{size} bytes",
-            actual=f"{size - left} bytes" if left else "more",
-            next_step="Write the bundle again when no program changes the folder.",
-        )
+        raise size_changed(name, size, size - left if left else size + 1)
     return FileDigest(name, size, digest.hexdigest())
 
 
 def _header(name: str, size: int, *, executable: bool) -> bytes:
     """The header block that a file must have in a bundle (POSIX.1-2017, pax, "ustar Interchange Format")."""
     prefix, rest = split_name(name)
-    block = bytearray(BLOCK_BYTES)
-    block[0 : len(rest)] = rest
-    block[100:108] = b"0000755\x00" if executable else b"0000644\x00"
-    block[108:116] = block[116:124] = b"0000000\x00"  # uid, gid
-    block[124:136] = b"%011o\x00" % size
-    block[136:148] = b"00000000000\x00"  # mtime
-    block[148:156] = b" " * 8
-    block[156:157] = b"0"
-    block[257:265] = b"ustar\x0000"
-    block[329:337] = block[337:345] = b"0000000\x00"  # device numbers
-    block[345 : 345 + len(prefix)] = prefix
-    block[148:156] = b"%06o\x00 " % sum(block)
-    return bytes(block)
+    mode = b"0000755\x00" if executable else b"0000644\x00"
+    size_field = b"%011o\x00" % size
+    checksum = b"%06o\x00 " % sum(rest + mode + size_field + prefix, _FIXED_SUM)
+    return _HEADER.pack(rest, mode, _OWNER, size_field, _TIME, checksum, _TYPE_TO_DEVICE, prefix)
 
 
 def _parse_header(block: bytes) -> tuple[str, int, bool]:
     """Name, size and executable bit of a header. Refuses a header that differs from the required one."""
-    for magic, what in _OTHER_FORMATS.items():
-        if block.startswith(magic) and block[257:263] != b"ustar\x00":
-            raise RefusedError(Reason.BUNDLE, "a bundle must not be compressed", expected="ustar", actual=what)
     if block[257:265] != b"ustar\x0000":
+        for magic, what in _OTHER_FORMATS.items():
+            if block.startswith(magic) and block[257:263] != b"ustar\x00":
+                raise RefusedError(Reason.BUNDLE, "a bundle must not be compressed", expected="ustar", actual=what)
         raise MalformedError(
             Reason.BUNDLE, "this is not a ustar header", expected="the magic ustar, version 00", actual=block[257:265]
         )
-    actual_sum = sum(block) - sum(block[148:156]) + 8 * 0x20
+    # Most of a header is zero, and to delete those bytes is faster than to add them.
+    actual_sum = sum(block.translate(None, b"\x00"), _BLANK_CHECKSUM) - sum(block[148:156])
     if block[148:156] != b"%06o\x00 " % actual_sum:
         raise MalformedError(
             Reason.BUNDLE, "a header's checksum is wrong", expected=f"{actual_sum:o}", actual=block[148:156]
@@ -307,12 +320,13 @@ def _parse_header(block: bytes) -> tuple[str, int, bool]:
         what = _OTHER_TYPES.get(block[156:157], f"type {block[156:157]!r}")
         raise RefusedError(Reason.BUNDLE, "a bundle can contain regular files only", expected="a file", actual=what)
     size_field = block[124:136]
-    if size_field[11:] != b"\x00" or any(digit not in b"01234567" for digit in size_field[:11]):
+    if size_field[11:] != b"\x00" or size_field[:11].strip(b"01234567"):
         raise MalformedError(
             Reason.BUNDLE, "a file's size is badly written", expected="eleven octal digits", actual=size_field
         )
     size = int(size_field[:11], 8)
-    prefix, rest = (field.split(b"\x00", 1)[0] for field in (block[345:500], block[0:100]))
+    prefix = block[345:500].partition(b"\x00")[0]
+    rest = block[0:100].partition(b"\x00")[0]
     try:
         name = (prefix + b"/" + rest if prefix else rest).decode("utf-8")
     except UnicodeDecodeError:

@@ -20,30 +20,39 @@ _NOT_SHOWN = frozenset({"Cc", "Cs", "Zl", "Zp"})
 
 def check_name(name: str) -> None:
     """Raises :class:`RefusedError` (``BUNDLE``) unless ``name`` is a relative path that is safe on every system."""
+    if fault := _fault(name):
+        raise RefusedError(
+            Reason.BUNDLE,
+            "a file's name is not allowed in a bundle",
+            expected="a relative path of plain components",
+            actual=f"{ascii(name)[:80]}: {fault}",
+        )
+
+
+def _fault(name: str) -> str:
+    """The first rule that the name breaks, or an empty string."""
     components = name.split("/")
-    faults = (
-        (not name, "an empty name"),
-        (name.startswith("/"), "an absolute path"),
-        ("\\" in name, "a backslash"),
-        (len(name) >= 2 and name[1] == ":" and name[0].isascii() and name[0].isalpha(), "a drive letter"),
-        (".." in components, "a parent folder (..)"),
-        ("" in components or "." in components, "an empty component or a single dot"),
-        (
-            not name.isprintable() and any(unicodedata.category(c) in _NOT_SHOWN for c in name),
-            "a control character or half a character",
-        ),
-        (not _BIDI_CONTROLS.isdisjoint(name), "a character that reverses the writing direction"),
-        (len(components) > MAX_DEPTH, f"more than {MAX_DEPTH} components"),
-        (len(name.encode("utf-8", "surrogatepass")) > MAX_NAME_BYTES, f"more than {MAX_NAME_BYTES} bytes"),
-    )
-    for faulty, what in faults:
-        if faulty:
-            raise RefusedError(
-                Reason.BUNDLE,
-                "a file's name is not allowed in a bundle",
-                expected="a relative path of plain components",
-                actual=f"{ascii(name)[:80]}: {what}",
-            )
+    if not name:
+        return "an empty name"
+    if name[0] == "/":
+        return "an absolute path"
+    if "\\" in name:
+        return "a backslash"
+    if name[1:2] == ":" and name[0].isascii() and name[0].isalpha():
+        return "a drive letter"
+    if ".." in components:
+        return "a parent folder (..)"
+    if "" in components or "." in components:
+        return "an empty component or a single dot"
+    if not name.isprintable() and any(unicodedata.category(c) in _NOT_SHOWN for c in name):
+        return "a control character or half a character"
+    if not name.isascii() and not _BIDI_CONTROLS.isdisjoint(name):
+        return "a character that reverses the writing direction"
+    if len(components) > MAX_DEPTH:
+        return f"more than {MAX_DEPTH} components"
+    if len(name.encode()) > MAX_NAME_BYTES:
+        return f"more than {MAX_NAME_BYTES} bytes"
+    return ""
 
 
 def split_name(name: str) -> tuple[bytes, bytes]:
@@ -75,32 +84,43 @@ class NameSet:
     def __init__(self) -> None:
         self._files: dict[str, str] = {}
         self._folders: dict[str, str] = {}
+        self._parents = {""}
+        """The folders of the files so far. They and the folders above them have passed their checks."""
 
     def add(self, name: str) -> None:
         """Raises :class:`RefusedError` (``BUNDLE``) if the name is not allowed or conflicts with another."""
         check_name(name)
         folded = _fold(name)
-        if name == self._files.get(folded):
-            raise RefusedError(Reason.BUNDLE, "the bundle has a file twice", actual=ascii(name)[:80])
-        self._meets(name, self._files.get(folded), "two files that differ only in case or Unicode form")
-        self._meets(name, self._folders.get(folded), "a file and a folder with the same name")
+        if folded in self._files:
+            if name == self._files[folded]:
+                raise RefusedError(Reason.BUNDLE, "the bundle has a file twice", actual=ascii(name)[:80])
+            raise _conflict(name, self._files[folded], "two files that differ only in case or Unicode form")
+        if folded in self._folders:
+            raise _conflict(name, self._folders[folded], "a file and a folder with the same name")
+        parent = name.rpartition("/")[0]
+        if parent not in self._parents:
+            self._add_folders(name)
+            self._parents.add(parent)
+        self._files[folded] = name
+
+    def _add_folders(self, name: str) -> None:
+        """Adds all folders in the path of a file, or none of them."""
         folders = {_fold(name[:at]): name[:at] for at, character in enumerate(name) if character == "/"}
         for key, folder in folders.items():
-            self._meets(folder, self._files.get(key), "a file and a folder with the same name")
+            if key in self._files:
+                raise _conflict(folder, self._files[key], "a file and a folder with the same name")
             if self._folders.get(key, folder) != folder:
-                self._meets(folder, self._folders[key], "two folders that differ only in case or Unicode form")
-        self._files[folded] = name
+                raise _conflict(folder, self._folders[key], "two folders that differ only in case or Unicode form")
         self._folders |= folders
 
-    @staticmethod
-    def _meets(name: str, other: str | None, what: str) -> None:
-        if other is not None:
-            raise RefusedError(
-                Reason.BUNDLE, f"the bundle has {what}", actual=f"{ascii(other)[:80]} and {ascii(name)[:80]}"
-            )
+
+def _conflict(name: str, other: str, what: str) -> RefusedError:
+    return RefusedError(Reason.BUNDLE, f"the bundle has {what}", actual=f"{ascii(other)[:80]} and {ascii(name)[:80]}")
 
 
 def _fold(name: str) -> str:
     """One string for all names that some file system treats as the same (Unicode §3.13, D145)."""
+    if name.isascii():
+        return name.lower()
     folded = unicodedata.normalize("NFD", name).casefold()
     return unicodedata.normalize("NFC", unicodedata.normalize("NFD", folded))

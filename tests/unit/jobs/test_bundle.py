@@ -23,7 +23,7 @@ from keyquorum_core.job.bundle import (
     read_bundle,
     write_bundle,
 )
-from keyquorum_core.job.bundle_names import MAX_DEPTH, check_name, split_name
+from keyquorum_core.job.bundle_names import MAX_DEPTH, NameSet, check_name, split_name
 
 FILES = {"main.py": b"print('hello')\n", "data/params.json": b"{}", "data/empty": b"", "run.sh": b"#!/bin/sh\n" * 100}
 
@@ -221,6 +221,7 @@ def test_a_name_that_ustar_cannot_hold_is_refused(name: str) -> None:
         (["Readme", "README"], "differ only in case"),
         (["é", "e\u0301"], "Unicode form"),
         (["ß", "ss"], "differ only in case"),
+        (["K", "\u212a"], "Unicode form"),  # the Kelvin sign
         (["a", "a/b"], "a file and a folder"),
         (["a/b", "a"], "a file and a folder"),
         (["a/b/c", "A/b"], "two folders"),
@@ -232,6 +233,17 @@ def test_names_that_meet_on_some_file_system_are_refused(names: list[str], match
     with pytest.raises(RefusedError, match=match) as caught:
         write_bundle([(name, 0, io.BytesIO()) for name in names], io.BytesIO())
     assert caught.value.reason is Reason.BUNDLE
+
+
+def test_a_refused_name_leaves_no_trace_in_a_set_of_names() -> None:
+    """The worker goes on after a refusal, when it chooses the names of a job's outputs."""
+    names = NameSet()
+    names.add("a/b/1")
+    for name in ("a/B/1", "a/B/2", "a/B/2", "a/b/1/x", "a/b/1/y", "A/c/1", "a/b", "a/b/1"):
+        with pytest.raises(RefusedError):
+            names.add(name)
+    for name in ("a/b/2", "a/c", "1"):
+        names.add(name)
 
 
 # -- limits -----------------------------------------------------------------------------------------------------------
@@ -351,6 +363,8 @@ def test_pax_and_gnu_archives_are_refused() -> None:
         ({124: b"\x80"}, "badly written"),  # base-256
         ({124: b"-0000000001"}, "badly written"),
         ({124: b"0000000000 "}, "badly written"),
+        ({129: b"8"}, "badly written"),
+        ({129: b"_"}, "badly written"),  # which int() would accept
         ({135: b" "}, "badly written"),
         ({257: b"ustar  \x00"}, "not a ustar header"),  # GNU's magic
         ({257: bytes(8)}, "not a ustar header"),
@@ -384,9 +398,10 @@ def test_anything_after_the_end_is_refused(tail: bytes) -> None:
     refused(pack(FILES) + tail, "data after the bundle's end")
 
 
-def test_padding_that_is_not_zero_is_refused() -> None:
+@pytest.mark.parametrize("position", [513, 1023])
+def test_padding_that_is_not_zero_is_refused(position: int) -> None:
     data = bytearray(pack({"a": b"1"}))
-    data[513] = 1
+    data[position] = 1
     refused(bytes(data), "padding")
 
 
