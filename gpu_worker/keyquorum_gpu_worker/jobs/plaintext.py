@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 from keyquorum_core.datasets.code import executables_digest
 from keyquorum_core.encoding.streams import ByteSink, ByteSource
@@ -20,7 +21,12 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure
 
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
 _COPY_BYTES = 1 << 20
+_NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
+_READ_AHEAD_BYTES = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,14 +107,19 @@ class Unpacking:
         content = _HashedSource(file.reader, FileHash.like(self._expected.get(file.name, "")))
         attached = options.packed or options.secrets or options.packages or options.image
         if options.packed and file.name.startswith(PACKS):
-            for inner in read_bundle(content, BundleLimits(max_files=MAX_FILES - self._work.files)):
-                self._work.write(inner.name, _pieces(inner.reader, inner.size), executable=inner.executable)
+            self._write_pack(content)
         else:
             writer = self._beside if attached and file.name.startswith(FOLDER) else self._work
             writer.write(file.name, _pieces(content, file.size), executable=file.executable)
         _check_subject(self._expected, file.name, content.hash.digest())
         if file.executable:
             self._executable.append(file.name)
+
+    def _write_pack(self, content: _HashedSource) -> None:
+        # Without a buffer, each header, file and padding would pass through the hash and the cipher on its own.
+        with io.BufferedReader(content, _READ_AHEAD_BYTES) as buffered:
+            for file in read_bundle(buffered, BundleLimits(max_files=MAX_FILES - self._work.files)):
+                self._work.write(file.name, _pieces(file.reader, file.size), executable=file.executable)
 
     def finish(self, *, fixed_modes: bool) -> None:
         """Check that the files are exactly the manifest's."""
@@ -150,15 +161,18 @@ def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:
         )
 
 
-class _HashedSource:
-    def __init__(self, source: ByteSource, file_hash: FileHash) -> None:
+class _HashedSource(io.RawIOBase):
+    def __init__(self, source: io.RawIOBase, file_hash: FileHash) -> None:
         self._source = source
         self.hash = file_hash
 
-    def read(self, size: int, /) -> bytes:
-        data = self._source.read(size) or b""
-        self.hash.update(data)
-        return data
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        count = self._source.readinto(buffer) or 0
+        self.hash.update(memoryview(buffer)[:count])
+        return count
 
 
 def _pieces(source: ByteSource, size: int) -> Iterator[bytes]:
@@ -179,13 +193,18 @@ class FileWriter:
 
     def write(self, name: str, pieces: Iterable[bytes], *, executable: bool = False) -> None:
         """Raises :class:`RefusedError` (``BUNDLE``) if the name is taken, and :class:`UnavailableError`."""
-        path, flags = f"{self._root}/{name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
         self.files += 1
         try:
-            self._make_folder(os.path.dirname(name))
-            with open(os.open(path, flags, 0o700 if executable else 0o600), "wb") as out:
-                out.writelines(pieces)
-            self._hand_over(path)
+            self._make_folder(name.rpartition("/")[0])
+            descriptor = os.open(f"{self._root}/{name}", _NEW_FILE, 0o700 if executable else 0o600)
+            try:
+                for piece in pieces:
+                    written = 0
+                    while written < len(piece):
+                        written += os.write(descriptor, piece[written:])
+                self._hand_over(descriptor)
+            finally:
+                os.close(descriptor)
             self._written.append(name)
         except FileExistsError:
             raise RefusedError(Reason.BUNDLE, "the bundle has a file twice") from None
@@ -210,9 +229,9 @@ class FileWriter:
             self._hand_over(f"{self._root}/{name}")
             self._folders.add(name)
 
-    def _hand_over(self, path: str) -> None:
+    def _hand_over(self, file: str | int) -> None:
         if self._user is not None:
-            os.chown(path, self._user, self._user)
+            os.chown(file, self._user, self._user)
 
 
 def _open_plain(path: Path) -> BinaryIO:
