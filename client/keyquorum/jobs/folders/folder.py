@@ -137,7 +137,7 @@ def check_bundle(files: Sequence[FolderFile]) -> None:
 
 def _open(path: str) -> BinaryIO:
     """Fails if a link has replaced the file since the folder was read."""
-    return open(path, "rb", opener=open_unfollowed)
+    return open(path, "rb", buffering=0, opener=open_unfollowed)
 
 
 def walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
