@@ -107,6 +107,7 @@ class Callers:
         self._renewed: dict[str, tuple[int, int, int]] = {}
         """For each caller: the end of the certificate that it last renewed, and the first and last time it did."""
         self._refused: dict[str, int] = {}
+        self._refused_file = config.path(REFUSED)
         self._refused_stamp = (0, 0)
 
     def roots(self) -> tuple[bytes, ...]:
@@ -196,9 +197,8 @@ class Callers:
         return begins
 
     def _withdrawn(self) -> dict[str, int]:
-        path = self._config.path(REFUSED)
         try:
-            found = path.stat()
+            found = self._refused_file.stat()
             stamp = found.st_mtime_ns, found.st_ino
         except FileNotFoundError:
             return {}

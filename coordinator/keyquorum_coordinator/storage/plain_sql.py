@@ -9,7 +9,8 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar, cast
+from itertools import chain
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
@@ -18,6 +19,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.engine import failed, first_statements, is_patient, is_writing, note_server
 
 T = TypeVar("T")
+_ROWS_IN_A_STATEMENT: Final = 100
 
 
 class SqlResult(Protocol):
@@ -154,6 +156,16 @@ def within(session: Session) -> SqlTransaction:
 def marks(count: int) -> str:
     """The marks for a list of ``count`` values."""
     return ", ".join("?" * count)
+
+
+def insert_all(database: SqlTransaction, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
+    """Insert rows with few statements. ``statement`` has ``{}`` in place of the list that follows ``VALUES``.
+
+    With ``executemany``, psycopg would send a statement for each row, and read its result."""
+    for first in range(0, len(rows), _ROWS_IN_A_STATEMENT):
+        some = rows[first : first + _ROWS_IN_A_STATEMENT]
+        values = ", ".join([f"({marks(len(some[0]))})"] * len(some))
+        database.execute(statement.format(values), tuple(chain.from_iterable(some)))
 
 
 @contextlib.contextmanager

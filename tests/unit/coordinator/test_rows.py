@@ -4,7 +4,7 @@ import pytest
 from sqlalchemy import delete, text
 
 from keyquorum_coordinator.storage.database import StaleRow
-from keyquorum_coordinator.storage.plain_sql import within
+from keyquorum_coordinator.storage.plain_sql import insert_all, within
 from keyquorum_coordinator.storage.rows import by_key, copies
 from keyquorum_core.errors import Reason, UnavailableError
 from tests.support.direct import open_database
@@ -57,3 +57,20 @@ async def test_what_a_transaction_returns_does_not_keep_the_database_open(databa
     ]
     database.close()
     assert [each.name for each in tmp_path.glob("rows.db*")] == ["rows.db"], returned
+
+
+@pytest.mark.parametrize(("count", "statements"), [(0, 0), (1, 1), (100, 1), (201, 3)])
+def test_many_rows_are_inserted_with_few_statements(database, count, statements):
+    statement = "INSERT INTO stale_custodians (key_id, epoch, custodian, since, cause) VALUES {}"
+    rows = [("many", epoch, "ch-1", 7, f"cause {epoch}") for epoch in range(count)]
+    executed = []
+
+    def work(session):
+        driver = session.connection().connection.dbapi_connection
+        driver.set_trace_callback(executed.append)
+        insert_all(within(session), statement, rows)
+        driver.set_trace_callback(None)
+        return copies(within(session), StaleRow, "key_id = ? ORDER BY epoch", "many")
+
+    stored = [(row.key_id, row.epoch, row.custodian, row.since, row.cause) for row in database.run_write(work)]
+    assert (stored, len(executed)) == (rows, statements)

@@ -15,7 +15,7 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.evidence_tables import EvidencePieceRow
-from keyquorum_coordinator.storage.plain_sql import within
+from keyquorum_coordinator.storage.plain_sql import insert_all, within
 
 KEPT_DAYS: Final = 400
 _DAY: Final = 86400
@@ -24,7 +24,7 @@ _LONG: Final = re.compile(rb'(?<=")[A-Za-z0-9+/=]{1024,}')
 _LINK: Final = re.compile(rb"\x00([0-9a-f]{64})")  # JSON has no zero byte
 _DOCUMENT: Final = "d"
 _KEEP: Final = (
-    "INSERT INTO evidence_pieces (name, content, day) VALUES (?, ?, ?)"
+    "INSERT INTO evidence_pieces (name, content, day) VALUES {}"
     " ON CONFLICT (name) DO UPDATE SET day = excluded.day WHERE evidence_pieces.day < excluded.day"
 )
 
@@ -39,8 +39,7 @@ def keep_all(documents: Sequence[bytes], now: int, session: Session) -> None:
 
     for document in documents:
         pieces[_DOCUMENT + hashlib.sha256(document).hexdigest()] = _LONG.sub(link, document)
-    if pieces:
-        within(session).executemany(_KEEP, [(name, content, now // _DAY) for name, content in pieces.items()])
+    insert_all(within(session), _KEEP, [(name, content, now // _DAY) for name, content in pieces.items()])
 
 
 def find(sha256: str, session: Session) -> bytes:

@@ -13,8 +13,9 @@ import hashlib
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import asdict, astuple, dataclass
+from dataclasses import asdict, dataclass
 from functools import cached_property, partial
+from operator import attrgetter
 from typing import Any
 
 from sqlalchemy.orm import Session
@@ -36,7 +37,7 @@ from keyquorum_coordinator.sharing.grant_runs import decide_runs, lacks_only_run
 from keyquorum_coordinator.sharing.grants import Grants
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.group_commit import GroupedWrites
-from keyquorum_coordinator.storage.plain_sql import SqlTransaction, marks, within
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, insert_all, marks, within
 from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.unverified_hardware import claims_development
@@ -60,12 +61,13 @@ from keyquorum_runtime.waiting import set_within
 
 _COMMIT_SECONDS = 0.25
 _RECEIPT = 'custodian, key_id, epoch, "window", sealed_sha256, signature, window_statement'
-_RECEIPTS = f"SELECT {_RECEIPT} FROM receipts WHERE job_id = ? ORDER BY custodian"  # noqa: S608 - constants
-_ADD_RECEIPT = f"INSERT INTO receipts (job_id, {_RECEIPT}) VALUES ({marks(8)})"  # noqa: S608
-_RELEASE = "SELECT worker, leaf, leaf_index, evidence FROM releases WHERE job_id = ?"
-_ADD_RELEASE = (
-    "INSERT INTO releases (job_id, worker, leaf, leaf_index, evidence, recorded_at) VALUES (?, ?, ?, ?, ?, ?)"
+_receipt_columns = attrgetter(
+    "custodian", "key_id", "epoch", "window", "sealed_sha256", "signature", "window_statement"
 )
+_RECEIPTS = f"SELECT {_RECEIPT} FROM receipts WHERE job_id = ? ORDER BY custodian"  # noqa: S608 - constants
+_ADD_RECEIPT = f"INSERT INTO receipts (job_id, {_RECEIPT}) VALUES {{}}"  # noqa: S608
+_RELEASE = "SELECT worker, leaf, leaf_index, evidence FROM releases WHERE job_id = ?"
+_ADD_RELEASE = "INSERT INTO releases (job_id, worker, leaf, leaf_index, evidence, recorded_at) VALUES {}"
 _HOLDERS = "SELECT job_id, worker FROM jobs WHERE job_id IN ({})"
 _FORGET = ("DELETE FROM receipts WHERE job_id IN ({})", "DELETE FROM releases WHERE job_id IN ({})")
 _BUSY = 4
@@ -567,12 +569,15 @@ def _store(session: Session, answered: Sequence[_Answered], now: int) -> None:
     jobs = tuple(record.job.job_id for record, _ in own)
     for statement in _FORGET:
         database.execute(statement.format(marks(len(jobs))), jobs)
-    database.executemany(
+    insert_all(
+        database,
         _ADD_RELEASE,
         [(each.job.job_id, each.job.worker, each.leaf, each.leaf_index, each.evidence, now) for each, _ in own],
     )
-    database.executemany(
-        _ADD_RECEIPT, [(record.job.job_id, *astuple(each)) for record, receipts in own for each in receipts]
+    insert_all(
+        database,
+        _ADD_RECEIPT,
+        [(record.job.job_id, *_receipt_columns(each)) for record, receipts in own for each in receipts],
     )
 
 

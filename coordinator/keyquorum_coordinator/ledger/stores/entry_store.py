@@ -23,15 +23,15 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from keyquorum_coordinator.ledger.stores.sql_store import SqlStore
 from keyquorum_coordinator.storage.engine import lock_key
-from keyquorum_coordinator.storage.plain_sql import SqlTransaction, marks, plain_transaction, single_query
+from keyquorum_coordinator.storage.plain_sql import SqlTransaction, insert_all, marks, plain_transaction, single_query
 from keyquorum_core.errors import Reason, StateError
 
 FORMAT = 1
 _IDS_PER_QUERY = 500
 _LOCK_WAIT_MS = 2000
 _SERVER = "pg_postmaster_start_time()::text"
-_ADD_LEAF = "INSERT INTO ledger_leaves (number, leaf) VALUES (?, ?)"
-_ADD_REQUEST = "INSERT INTO ledger_requests (request_id, number) VALUES (?, ?)"
+_ADD_LEAF = "INSERT INTO ledger_leaves (number, leaf) VALUES {}"
+_ADD_REQUEST = "INSERT INTO ledger_requests (request_id, number) VALUES {}"
 _FIND = "SELECT request_id, number FROM ledger_requests WHERE request_id IN ({})"
 # Earlier releases could store a row below ``tiled``. It is no leaf of the log, so no query may count it.
 _END = "SELECT coalesce((SELECT max(number) + 1 FROM ledger_leaves WHERE number >= tiled), tiled) FROM ledger_log"
@@ -212,9 +212,8 @@ class EntryStore(SqlStore):
                 numbers = {name: number for number, name in enumerate(request_ids, head) if name is not None}
                 for known in self._find(connection, list(numbers)):
                     del numbers[known]
-                connection.executemany(_ADD_LEAF, list(enumerate(leaves, head)))
-                if numbers:
-                    connection.executemany(_ADD_REQUEST, list(numbers.items()))
+                insert_all(connection, _ADD_LEAF, list(enumerate(leaves, head)))
+                insert_all(connection, _ADD_REQUEST, list(numbers.items()))
                 self._check_not_tiled(connection, head)
         except IntegrityError:  # another coordinator adopts the same leaves
             raise MovedError from None
@@ -237,8 +236,8 @@ class EntryStore(SqlStore):
                         new[request_id] = (head + len(new), leaf)
                 if new:
                     self._check_head(connection, head)
-                    connection.executemany(_ADD_LEAF, list(new.values()))
-                    connection.executemany(_ADD_REQUEST, [(name, number) for name, (number, _) in new.items()])
+                    insert_all(connection, _ADD_LEAF, list(new.values()))
+                    insert_all(connection, _ADD_REQUEST, [(name, number) for name, (number, _) in new.items()])
                     connection.execute("UPDATE ledger_log SET checkpointed = ?", (checkpointed,))
                     self._check_not_tiled(connection, head)
         except IntegrityError:  # another sequencer wrote at the same time, and was faster
