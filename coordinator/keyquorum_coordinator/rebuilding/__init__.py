@@ -6,5 +6,6 @@
 - ``merging``: enters a verified record into the database
 - ``data_sets``: lets the ledger decide between two states of a data set
 - ``unrecorded``: finds the things that lack a record or their ciphertext
+- ``backfill``: gradually writes the records of jobs that finished under an earlier release
 - ``losses``: names what could not be rebuilt
 """

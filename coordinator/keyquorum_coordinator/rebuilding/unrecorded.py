@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from sqlalchemy import delete, select
+from sqlalchemy import Select, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.data.tables import DataSetRow
-from keyquorum_coordinator.jobs.stored.states import FINAL
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.rebuilding import losses
 from keyquorum_coordinator.storage.database import ArtifactRow, Database, JobRow
 from keyquorum_coordinator.storage.index import durable_objects
@@ -26,12 +26,25 @@ _log = logger()
 
 
 async def note_unrecorded(database: Database) -> None:
-    """Have a record written for each thing that has none. Those are from an earlier release."""
+    """Have a record written for each thing that has none, except for :func:`finished_jobs`. These things are from an
+    earlier release."""
     for kind in durable_objects.KINDS.values():
         after = ""
         while ids := await database.read(partial(_page, kind, after)):
             after = ids[-1]
-            await database.write(partial(_note_changed, kind, ids))
+            await database.write(partial(note_changed, kind, ids))
+
+
+def finished_jobs(after: str, session: Session) -> list[str]:
+    """The ids of some finished jobs without a record. They follow the id ``after``, in order."""
+    # With a list of the final states, the database would sort all finished jobs for each page.
+    return list(session.scalars(_unrecorded(durable_objects.JOB, after).where(JobRow.state.not_in(UNFINISHED))))
+
+
+def note_changed(kind: DurableKind, ids: Sequence[str], session: Session) -> None:
+    """Note that these things need a record."""
+    for own_id in ids:
+        durable_objects.changed(session, kind, own_id)
 
 
 async def check_ciphertext(database: Database, objects: ObjectStorage, some: Sequence[Thing], now: int) -> None:
@@ -50,22 +63,21 @@ async def check_lost_ciphertext(database: Database, objects: ObjectStorage, now:
         await check_ciphertext(database, objects, some, now)
 
 
-def _page(kind: DurableKind, after: str, session: Session) -> list[str]:
+def _unrecorded(kind: DurableKind, after: str) -> Select[tuple[str]]:
     key = kind.main.c[kind.key]
     # An unusable record can be the only copy of a later state, so it is not replaced.
     unusable = select(LossRow.id).where(LossRow.kind == kind.name, LossRow.id == key, LossRow.number > 0)
     recorded = select(RecordRow.id).where(RecordRow.kind == kind.name, RecordRow.id == key)
-    query = select(key).where(key > after, ~unusable.exists(), ~recorded.exists())
+    return select(key).where(key > after, ~unusable.exists(), ~recorded.exists()).order_by(key).limit(_AT_ONCE)
+
+
+def _page(kind: DurableKind, after: str, session: Session) -> list[str]:
+    query = _unrecorded(kind, after)
     if kind is durable_objects.JOB:  # no one has heard that an upload in progress is safe
-        query = query.where(JobRow.opening.is_not(None) | JobRow.state.in_(FINAL))
+        query = query.where(JobRow.state.in_(UNFINISHED), JobRow.opening.is_not(None))
     if kind is durable_objects.POLICY:
-        query = query.where(key != REVOCATIONS.name)
-    return list(session.scalars(query.order_by(key).limit(_AT_ONCE)))
-
-
-def _note_changed(kind: DurableKind, ids: Sequence[str], session: Session) -> None:
-    for own_id in ids:
-        durable_objects.changed(session, kind, own_id)
+        query = query.where(kind.main.c[kind.key] != REVOCATIONS.name)
+    return list(session.scalars(query))
 
 
 def _prefixes(some: Sequence[Thing], session: Session) -> dict[Thing, str]:

@@ -98,6 +98,7 @@ def _guard(parts: CoordinatorParts, delegates: DelegateAccess, tunnels: TunnelsS
     def admit(peer: AuthenticatedPeer) -> None:
         tunnels.admit(peer)
         parts.callers.admit(peer)
+        parts.pacer.note_call()
 
     under_name = Acting(parts.withdrawals.heirs, delegates, parts.catching_up.admit)
 

@@ -53,6 +53,8 @@ from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
 from keyquorum_coordinator.legacy.protocol import protocol_of
 from keyquorum_coordinator.metrics import CoordinatorMetrics
+from keyquorum_coordinator.pacing import Pacer
+from keyquorum_coordinator.rebuilding.backfill import JobBackfill
 from keyquorum_coordinator.rebuilding.catching_up import CatchingUp
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.server.lock import lock_folder
@@ -131,6 +133,8 @@ class CoordinatorParts:
         self.denials = Denials(self.outbox, clock=clock)
         self.cosignatures = Cosignatures(trust.roster.log_trust(), self.database)
         self.records = RecordWriter(self.database, store, trust.roster.cluster_id)
+        self.pacer = Pacer()
+        self.backfill = JobBackfill(self.database, self.records, self.pacer)
         contents = ChangeContents(self.database, self.fanout, clock, self.records)
         self.witnesses = Witnesses(
             self.sequencer,
@@ -226,7 +230,13 @@ class CoordinatorParts:
         )
         self.lost_epochs = protocol.lost_epochs(self.fanout, self.changes)
         self.tending = protocol.tending(
-            self.database, self.fanout, self.ceremonies, self.lost_epochs, clock=clock, spared=self._not_due
+            self.database,
+            self.fanout,
+            self.ceremonies,
+            self.lost_epochs,
+            clock=clock,
+            spared=self._not_due,
+            pacer=self.pacer,
         )
         self.certified = CertifiedEpochs(self.database)
         self.sealing_keys = SealingKeys(self.database, self.fanout, self.certified, trust.roster_envelope, clock)
@@ -349,7 +359,8 @@ class CoordinatorParts:
         return StorageFaults(problems, self.storage.store_reads.error is not None, self.stored_data.unusable)
 
     def _caught_up(self) -> None:
-        """The database may have got jobs that are ready, and leaves."""
+        """The database may have got jobs that are ready or lack a record, and leaves."""
+        self.backfill.wake()
         self.outbox.wake()
         self.job_requests.dispatcher.wake()
 

@@ -65,6 +65,7 @@ def loops(parts: CoordinatorParts) -> list[Coroutine[None, None, None]]:
         unless_standby(parts.authority.run),
         unless_standby(parts.catching_up.run),
         unless_standby(parts.records.run),
+        unless_standby(parts.backfill.run),
         unless_standby(
             keep_copy, parts.config, parts.objects, parts.clock, lambda: parts.confirmation.state == "current"
         ),
@@ -153,7 +154,15 @@ async def _sweep_versions(parts: CoordinatorParts) -> None:
         await asyncio.sleep(max(_VERSIONS_RETRY_SECONDS, (time.monotonic() - started) / _VERSIONS_SHARE))
 
 
+async def _read_epochs(parts: CoordinatorParts, *states: str) -> None:
+    """Read the certificates of the epochs in these states gradually. The metrics would read them all at once."""
+    with contextlib.suppress(KeyquorumError):  # the measurement reports it
+        epochs = [(epoch.key_id, epoch.epoch) for epoch in await parts.ceremonies.keys() if epoch.state in states]
+        await parts.certified.read_ahead(epochs, parts.pacer)
+
+
 async def _measure(parts: CoordinatorParts) -> None:
+    await _read_epochs(parts, "active")
     while True:
         try:
             parts.metrics.survivable(await parts.status_reporter.survivable())
@@ -173,6 +182,7 @@ async def _measure_health(parts: CoordinatorParts) -> None:
 async def _look_ahead(parts: CoordinatorParts) -> None:
     """Measure the prospects and the calendar. This also keeps the custodians' verdicts ready for a status."""
     await asyncio.sleep(2 * _MEASURE_SECONDS)  # until custodians are connected, nothing would work
+    await _read_epochs(parts, "active", "retired")
     while True:
         await parts.catching_up.wait()  # each look at growing tables would delay their rebuild
         pause = _OUTLOOK_SECONDS

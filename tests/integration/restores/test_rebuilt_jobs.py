@@ -237,7 +237,7 @@ async def test_the_jobs_of_an_earlier_release_get_records(running, owner, alice,
     await running.server.database.write(lambda session: session.execute(delete(RecordRow)))
     await start_with(running, database_of(running), lambda: shutil.rmtree(f"{running.config.store_place}/records"))
     assert await lost(running) == ""
-    await settle(running)
+    await eventually(lambda: records(running, "job", job))
     await start_with(running, None)
     assert await alice_of(running).download(job, "result") == RESULT
 

@@ -18,10 +18,12 @@ from keyquorum_coordinator.admin.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager, KeyEpoch
 from keyquorum_coordinator.admin.keys.certificates import fetch_certificate
 from keyquorum_coordinator.admin.keys.epochs import store_epoch
+from keyquorum_coordinator.admin.keys.stored_certificates import EpochId, pages, stored_certificates
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.retained_headers import may_be_erased
 from keyquorum_coordinator.ledger.contents import ChangeContents, follows, unpadded
+from keyquorum_coordinator.pacing import Pacer
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.plain_sql import within
 from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
@@ -37,8 +39,7 @@ from keyquorum_runtime.system.logs import logger
 
 _SEARCH_PAUSE = 60.0  # seconds between searches for lost epochs
 _DOUBTED_SECONDS = 10.0  # of each round, for the epochs that no quorum lists
-_RETIRED_IN_A_ROUND = 64  # certificates to verify. There can be thousands, and rotations wait for the round
-_Where = tuple[str, int]
+_RETIRED_IN_A_ROUND = 64  # certificates to verify. There can be thousands, and rotations wait for them
 
 _log = logger()
 
@@ -63,19 +64,18 @@ class Learning:
         self._lost = lost
         self._next_search = 0.0
         self._has_rosters = False
-        self._intact: set[_Where] = set()
+        self._intact: set[EpochId] = set()
         """The epochs whose stored certificates were verified since the start."""
 
     async def learn(self) -> None:
-        """Store the unknown epochs that custodians confirm, and replace false certificates."""
+        """Store the unknown epochs that custodians confirm."""
         await self._attempt("rosters", self._learn_rosters)
-        epochs = await self._ceremonies.keys()
-        known = {(each.key_id, each.epoch) for each in epochs}
-        listing: dict[_Where, list[str]] = defaultdict(list)
+        known = {(each.key_id, each.epoch) for each in await self._ceremonies.keys()}
+        listing: dict[EpochId, list[str]] = defaultdict(list)
         for link in self._fanout.links.values():
             for where in link.keys.keys() - known:
                 listing[where].append(link.id)
-        doubted: dict[str, list[_Where]] = defaultdict(list)
+        doubted: dict[str, list[EpochId]] = defaultdict(list)
         for where, names in sorted(listing.items()):
             if self._fanout.quorum.is_qualified(names):
                 await self._attempt(("learn", *where), partial(self._learn_one, *where))
@@ -86,19 +86,33 @@ class Learning:
             *(self._attempt(("learn from", name), partial(self._learn_from, name, doubted[name])) for name in doubted)
         )
         await self._search(known)
-        for where, digest in self._unverified(epochs, "active"):
-            await self._attempt(("mend", *where), partial(self._mend, *where, digest))
-        for where, digest in islice(self._unverified(epochs, "retired"), _RETIRED_IN_A_ROUND):
-            await self._attempt(("mend", *where), partial(self._mend, *where, digest))
 
-    def _unverified(self, epochs: Sequence[KeyEpoch], state: str) -> Iterator[tuple[_Where, str]]:
+    async def verify_stored(self, pacer: Pacer) -> bool:
+        """Replace the stored certificates that are invalid, or are not those that a quorum holds. Clients refuse a
+        list of keys that has one false epoch. Returns whether there was one."""
+        epochs = await self._ceremonies.keys()
+        held = dict(self._unverified(epochs, "active"))
+        held.update(islice(self._unverified(epochs, "retired"), _RETIRED_IN_A_ROUND))
+        if not held:
+            return False
+        rosters, has_false = await self._rosters(), False
+        for page in pages(list(held)):
+            async with pacer.step():
+                stored = await stored_certificates(self._database, page)
+                self._intact |= await asyncio.to_thread(_intact_among, stored, held, rosters)
+            for where in sorted(stored.keys() - self._intact):
+                has_false = True
+                await self._attempt(("mend", *where), partial(self._mend, *where))
+        return has_false
+
+    def _unverified(self, epochs: Sequence[KeyEpoch], state: str) -> Iterator[tuple[EpochId, str]]:
         """The epochs in this state that are not verified yet, each with the digest that a quorum holds."""
         for each in epochs:
             where = each.key_id, each.epoch
             if each.state == state and where not in self._intact and (digest := self._held_digest(where)):
                 yield where, digest
 
-    def _held_digest(self, where: _Where) -> str:
+    def _held_digest(self, where: EpochId) -> str:
         """The digest of the certificate that a quorum holds. Empty if there is none."""
         holders: dict[str, list[str]] = defaultdict(list)
         for link in self._fanout.links.values():
@@ -106,12 +120,8 @@ class Learning:
                 holders[link.digests[where]].append(link.id)
         return next((digest for digest, names in holders.items() if self._fanout.quorum.is_qualified(names)), "")
 
-    async def _mend(self, key_id: str, number: int, held: str) -> None:
-        """Replace the stored certificate unless it is valid, and has the digest ``held``. Clients refuse a list of
-        keys that has one false epoch."""
-        stored = await self._ceremonies.certificate(key_id, number)
-        if not await asyncio.to_thread(_is_intact, stored, held, await self._rosters()):
-            await self._learn_one(key_id, number)
+    async def _mend(self, key_id: str, number: int) -> None:
+        await self._learn_one(key_id, number)
         self._intact.add((key_id, number))
 
     async def _learn_rosters(self) -> None:
@@ -138,7 +148,7 @@ class Learning:
     async def _learn_one(self, key_id: str, number: int) -> None:
         await self._store(await self._fetch(self._fanout.links, await self._rosters(), key_id, number))
 
-    async def _learn_from(self, name: str, doubted: Sequence[_Where]) -> None:
+    async def _learn_from(self, name: str, doubted: Sequence[EpochId]) -> None:
         """A liar can invent epochs and answer slowly. So its time is limited, and only its own epochs wait for it."""
         link, rosters = {name: self._fanout.links[name]}, await self._rosters()
         real: list[bytes] = []
@@ -206,7 +216,7 @@ class Learning:
         await self._attempt("erasures", self._learn_erasures)
 
     async def _learn_erasures(self) -> None:
-        def is_held(where: _Where) -> bool:
+        def is_held(where: EpochId) -> bool:
             links = self._fanout.links.values()
             return self._fanout.quorum.is_qualified([link.id for link in links if where in link.keys])
 
@@ -252,6 +262,12 @@ def _predecessor(envelope: bytes, later: Roster) -> Document | None:
             # A hostile coordinator could have entered the first roster without signatures, which is valid.
             return None if roster.first_roster and found.missing(roster) else found
     return None
+
+
+def _intact_among(
+    stored: Mapping[EpochId, bytes], held: Mapping[EpochId, str], rosters: Sequence[Roster]
+) -> set[EpochId]:
+    return {where for where, envelope in stored.items() if _is_intact(envelope, held[where], rosters)}
 
 
 def _is_intact(envelope: bytes, digest: str, rosters: Sequence[Roster]) -> bool:

@@ -13,7 +13,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from functools import partial
 from operator import attrgetter
 from typing import ClassVar
@@ -29,6 +29,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.notices import NoticeRelay
 from keyquorum_coordinator.data.retained_headers import is_needed_by_a_service
 from keyquorum_coordinator.ledger.restoring.rejoin import RejoinRelay
+from keyquorum_coordinator.pacing import Pacer
 from keyquorum_coordinator.storage.database import Database, KeyRow, RosterRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
@@ -52,7 +53,7 @@ class Tending:
     """Maintains all keys. :meth:`look` does one round, :meth:`forever` repeats it.
 
     ``clock`` returns unix seconds. ``spared`` returns the keys that a drill uses now. Their epochs are not rotated or
-    destroyed here."""
+    destroyed here. ``pacer`` slows down the reading of all certificates after a start."""
 
     LEARNING: ClassVar[type[Learning]] = Learning
 
@@ -66,6 +67,7 @@ class Tending:
         every: float = 10.0,
         clock: Callable[[], float] = time.time,
         spared: Spared = nothing_spared,
+        pacer: Pacer | None = None,
     ) -> None:
         self._database = database
         self._fanout = fanout
@@ -73,6 +75,7 @@ class Tending:
         self._every = every
         self._clock = clock
         self._spared = spared
+        self._pacer = pacer or Pacer()
         self.notices = NoticeRelay(database, fanout)
         self._kept: set[tuple[str, int]] = set()
         """Epochs that are kept because owners depend on them. Each was logged."""
@@ -121,6 +124,7 @@ class Tending:
         await self._attempt("resume", self._resume)
         for name in sorted(set(returning).union(*(each.stale for each in epochs))):
             self._start(("repairs", name), partial(self._repair_all, name))
+        self._start("verify", self._verify_certificates)
         self._start("schedule", self._follow_schedule)
         await asyncio.wait(self._tasks.values(), timeout=wait)
 
@@ -142,7 +146,12 @@ class Tending:
 
     # -- what is due --------------------------------------------------------------------------------------------------
 
+    async def _verify_certificates(self) -> None:
+        if await self._learning.verify_stored(self._pacer):
+            self._certificates.clear()  # a repair may have read a false one
+
     async def _follow_schedule(self) -> None:
+        await asyncio.wait([self._tasks["verify"]])  # a false certificate could have another schedule
         epochs = await self._ceremonies.keys()
         newest = {each.key_id: each.epoch for each in reversed(epochs)}
         drilled = await self._spared()
@@ -165,14 +174,14 @@ class Tending:
                 self._mended[which] = self._clock()
 
     async def _rotate(self, epoch: KeyEpoch) -> None:
-        plan = (await self._certified(epoch)).plan
+        plan = await self._scheduled_plan(epoch)
         due = plan.policy.rotate_after_seconds
         if due and self._now() >= plan.created_at + due and plan.quorum == self._fanout.quorum:
             await self._order(epoch, CeremonyKind.ROTATE, epoch.epoch + 1)
 
     async def _retire(self, epoch: KeyEpoch) -> None:
         """Destroy a retired epoch when the policy's retention time is over and no job or owner needs it any more."""
-        policy = (await self._certified(epoch)).plan.policy
+        policy = (await self._scheduled_plan(epoch)).policy
         if self._now() < epoch.retired_at + policy.retain_seconds:
             return
         if await self._ceremonies.has_jobs(epoch.key_id, epoch.epoch):
@@ -363,6 +372,12 @@ class Tending:
             _log_failure(what, error)
         else:
             self._pauses.pop(what, None)
+
+    async def _scheduled_plan(self, epoch: KeyEpoch) -> CeremonyPlan:
+        """The plan of an epoch. After a start, the schedule reads those of all epochs, and callers go first."""
+        is_known = epoch.ceremony_id in self._certificates
+        async with nullcontext() if is_known else self._pacer.step():
+            return (await self._certified(epoch)).plan
 
     async def _certified(self, epoch: KeyEpoch) -> CertifiedEpoch:
         known = self._certificates.get(epoch.ceremony_id)

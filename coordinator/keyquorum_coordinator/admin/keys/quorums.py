@@ -8,17 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.admin.keys.stored_certificates import EpochId, pages, stored_certificates
+from keyquorum_coordinator.pacing import Pacer
 from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.crypto.signing import peek_payload
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.succession import MAX_EARLIER
 from keyquorum_core.quorum import Quorum
@@ -60,16 +65,20 @@ class CertifiedEpochs:
         where = key_id, epoch
         known = self._known.get(where)
         if known is None:
-
-            def load(session: Session) -> bytes | None:
-                row = session.get(KeyRow, where)
-                return None if row is None else row.certificate
-
-            envelope = await self._database.read(load)
+            envelope = (await stored_certificates(self._database, [where])).get(where)
             if envelope is None:
                 return None
             known = self._known[where] = await asyncio.to_thread(_read, envelope)
         return known
+
+    async def read_ahead(self, epochs: Sequence[EpochId], pacer: Pacer) -> None:
+        """Prepare :meth:`of` for many epochs, without delaying callers. Raises ``STORAGE``."""
+        for page in pages(epochs):
+            if all(where in self._known for where in page):
+                continue
+            async with pacer.step():
+                envelopes = await stored_certificates(self._database, page)
+                self._known.update(await asyncio.to_thread(_read_all, envelopes))
 
     async def handed(self, key_id: str, epoch: int, roster: Roster, *, always: bool = False) -> Handed | None:
         """An epoch's certificate for a client that has ``roster``. None if this coordinator does not have it.
@@ -96,6 +105,14 @@ class CertifiedEpochs:
 def _shared(quorum: Quorum) -> Quorum:
     """One object for all equal rules. Almost all epochs have the same."""
     return quorum
+
+
+def _read_all(envelopes: Mapping[EpochId, bytes]) -> dict[EpochId, CertifiedQuorum]:
+    quorums = {}
+    for where, envelope in envelopes.items():
+        with suppress(KeyquorumError):  # whoever needs this epoch gets the error
+            quorums[where] = _read(envelope)
+    return quorums
 
 
 def _read(envelope: bytes) -> CertifiedQuorum:

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
-from sqlalchemy import delete, select, update
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import Database
@@ -48,6 +48,8 @@ UPDATE records SET number = 1 + (
     ) AS taken
 ) WHERE kind = ? AND id = ? AND number = 0
 """
+_FORGET: Final = "DELETE FROM records WHERE kind = ? AND id = ? AND number = ?"
+_SETTLE: Final = "UPDATE records SET settled = TRUE WHERE kind = ? AND id = ? AND number = ?"
 _UNSETTLED: Final = select(RecordRow.kind, RecordRow.id).filter_by(settled=False).distinct().limit(_AT_ONCE)
 
 _log = logger()
@@ -171,7 +173,6 @@ def _earlier(names: Sequence[RecordName], session: Session) -> list[RecordName]:
 
 
 def _settle(saved: Sequence[RecordName], deleted: Sequence[RecordName], session: Session) -> None:
-    for name in deleted:
-        session.execute(delete(RecordRow).filter_by(**name._asdict()))
-    for name in saved:
-        session.execute(update(RecordRow).filter_by(**name._asdict()).values(settled=True))
+    for statement, names in ((_FORGET, deleted), (_SETTLE, saved)):
+        if names:
+            within(session).executemany(statement, [(name.kind, name.id, name.number) for name in names])
