@@ -5,7 +5,7 @@ the role's processor time. The cluster has "3 of 5", and two coordinators on Pos
 
 - ``key_request``: an owner's key request, one at a time and many at a time.
 - ``renewal``: a worker's release with new evidence, as for the renewal of a lease; alone and many at a time.
-- ``coordinator_to_custodian``: the ratio of their times for many of these at a time. The target is 1.5.
+- ``coordinator_to_custodian``: the ratio of their times for many of these at a time. The target is 2.
 - ``report``: a busy worker's sign of life.
 - ``two_coordinators``: the same three, half of them at each coordinator.
 - ``idle_workers``: the share of a core that the dispatcher needs while 10 000 workers wait and ask again.

@@ -18,6 +18,7 @@ from typing import Final
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation, LedgerStatements, StatedChange
+from keyquorum_core.changes.epochs import EPOCH
 from keyquorum_core.changes.statement import LOSS, Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -127,7 +128,9 @@ class ClusterChanges:
         question = replace(self._question(topics, changes), keys=tuple(sorted(set(keys))))
         request = pb.StateRequest(question=question_message(question), quorum_only=quorum_only)
         reading = await self._reading(question, await self._connection.unary(self._stub.State, request))
-        self._warn_of_pending(reading.statements, topics)
+        # Every data notice is a change of its epoch's topic, but only an erasure would change what the caller sees.
+        decisive = (topic for topic in topics if topic.kind != EPOCH or _has_pending_value(reading.statements, topic))
+        self._warn_of_pending(reading.statements, decisive)
         return reading.statements
 
     async def about_all_keys(self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str]) -> Reading:
@@ -391,6 +394,11 @@ def _undecided(statements: LedgerStatements, topic: Topic) -> list[str]:
         with contextlib.suppress(UnavailableError):
             found.discard(statements.committed(topic).digest)
     return sorted(found)
+
+
+def _has_pending_value(statements: LedgerStatements, topic: Topic) -> bool:
+    states = (statement.topic(topic.tag) for statement in statements.current.values())
+    return any(state.newest_means != state.decided_means for state in states)
 
 
 def _warn_of_doubted_owner(statements: LedgerStatements, name: str) -> None:

@@ -40,6 +40,7 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 
 if TYPE_CHECKING:
     from keyquorum.cluster.workloads.workload import WorkloadIdentity
+    from keyquorum_core.changes.topics import Topic
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
@@ -69,6 +70,22 @@ def check_process() -> None:
             next_step='Start processes with multiprocessing.get_context("spawn"), use threads, or fork before the '
             "first call.",
         )
+
+
+class ChangeTurns:
+    """Lets one call at a time change a topic, because the ledger would reject all but one of simultaneous changes."""
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self.finished = 0
+        """How many calls have had their turn."""
+
+    async def __aenter__(self) -> None:
+        await self._lock.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.finished += 1
+        self._lock.release()
 
 
 class _Patience(Backoff):
@@ -108,8 +125,8 @@ class ClientConnection(CoordinatorConnection):
         _connected_process = os.getpid()
         self._profile = self._shared = profile  # the first is replaced if the coordinator moves
         self._patience = patience
-        self.changing: MutableMapping[tuple[str, str], asyncio.Lock] = WeakValueDictionary()
-        """A lock for each kind and name that is being changed. Simultaneous changes would make each other void."""
+        self.changing: MutableMapping[Topic, ChangeTurns] = WeakValueDictionary()
+        """The topics that calls on this connection are changing."""
         self.approvals: WaitForApprovals | None = None
         self._reached = False
         self._away = False

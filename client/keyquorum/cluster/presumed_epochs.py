@@ -30,7 +30,7 @@ async def presuming(
     session: Session, presumed: KeyRecord | None, confirming: Awaitable[KeyRecord], request: Request[T]
 ) -> tuple[KeyRecord, T]:
     """Return the epoch that ``confirming`` gives, and the result of ``request`` for it."""
-    # Approvers are not asked about a doubtful request.
+    # Approvers are not asked about a request under an unconfirmed epoch.
     if presumed is None or session.reason or not keyring.key_states(session.profile).may_be_presumed(presumed):
         confirmed = await confirming
     else:

@@ -7,7 +7,8 @@ import os
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from copy import copy
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar
@@ -42,11 +43,24 @@ T = TypeVar("T")
 CONFIRM_GRACE = 3.0
 """Seconds to wait for more answers that confirm a key, once there are enough answers to use it."""
 _LOOK_SECONDS = 300  # between two questions that only look for a newer roster
+_SEALING_KEY_SECONDS = 300
 _TEAM_SECONDS = 60  # between two questions about the team's identity, which a transfer changes
 
 
 class ClusterChangedError(StateError):
     """The custodians or the epoch have changed during a call. It has sent no new data, so it can begin again."""
+
+
+@dataclass(frozen=True, slots=True)
+class FetchedSealingKey:
+    """A sealing key with valid signatures, and the unix time at which the coordinator was asked for it."""
+
+    key: SealingKey
+    fetched_at: float
+
+    def is_recent(self, now: float) -> bool:
+        """Whether it is at most five minutes old, and has at least half of its lifetime left."""
+        return 0 <= now - self.fetched_at < min(_SEALING_KEY_SECONDS, (self.key.not_after - self.fetched_at) / 2)
 
 
 class _Learned:
@@ -55,7 +69,7 @@ class _Learned:
     def __init__(self, roster: Roster) -> None:
         self.roster = roster
         self.certificates: dict[str, KeyRecord] = {}
-        self.sealing_keys: dict[str, tuple[float, SealingKey]] = {}
+        self.sealing_keys: dict[str, FetchedSealingKey] = {}
         self.delegates = KnownDelegates()
         self.team_asked_at: float | None = None
         self.inherited: set[PublicIdentity] = set()
@@ -83,6 +97,7 @@ class Session:
         self._looked = clock()
         self._connections: dict[str, ClientConnection] = {}
         self._unlocked: dict[str, LoadedKeys] = {}
+        self._unlock_failures: dict[str, KeyquorumError] = {}
         self._loop: asyncio.AbstractEventLoop | None = None
         self._locks: dict[str, asyncio.Semaphore] = {}
         self._learned = _Learned(profile.roster)
@@ -146,8 +161,8 @@ class Session:
         return self._believed().certificates
 
     @property
-    def sealing_keys(self) -> dict[str, tuple[float, SealingKey]]:
-        """For each key, the sealing key that was fetched last, with the time of that."""
+    def sealing_keys(self) -> dict[str, FetchedSealingKey]:
+        """For each key, the sealing key that was fetched last."""
         return self._believed().sealing_keys
 
     @property
@@ -256,10 +271,17 @@ class Session:
 
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
-        async with self.turns("unlock"):  # simultaneous calls ask for the passphrase once
+        earlier_failure = self._unlock_failures.get(role)
+        async with self.turns("unlock"):  # simultaneous calls ask for the passphrase once, even if it is wrong
             principal = self.profile.principal(role)
             if role not in self._unlocked:
-                self._unlocked[role] = await self._unlock(principal)
+                if (failure := self._unlock_failures.get(role)) is not None and failure is not earlier_failure:
+                    raise copy(failure)
+                try:
+                    self._unlocked[role] = await self._unlock(principal)
+                except KeyquorumError as error:
+                    self._unlock_failures[role] = copy(error)  # without the traceback, whose frames have the passphrase
+                    raise
             if principal.actor:
                 await self._follow_team(role, principal)
         keys, workload = self._unlocked[role], principal.workload

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
-from dataclasses import replace
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
 from typing import Final, Self, TypeVar
 
 from keyquorum.cluster.change_outcomes import CommandReport, PartsReader, RequiredOutcome, WarningReader
 from keyquorum.cluster.changes import ClusterChanges, Reading, is_certain
+from keyquorum.cluster.connection import ChangeTurns
 from keyquorum.cluster.consistent_reads import TopicReader
 from keyquorum.cluster.inheritance import inherited_identities, previous_owners
 from keyquorum.cluster.session import Session
@@ -64,6 +65,13 @@ def revocation_report() -> CommandReport:
     )
 
 
+@dataclass(frozen=True, slots=True)
+class _EarlyReading:
+    reading: asyncio.Task[Reading]
+    turns: ChangeTurns
+    finished_before: int
+
+
 class DataSetChanges:
     """Signs and enters the changes of one owner. Methods raise ``NO_QUORUM`` if the outcome is not known."""
 
@@ -73,9 +81,7 @@ class DataSetChanges:
         self._owner = owner
         self._custodians_time = 0
         """The time that a quorum had reached when a list was last read."""
-        self._reserved: tuple[str, str] | None = None
-        """The kind and name whose lock :meth:`reading_ahead` holds."""
-        self._read_ahead: dict[Topic, asyncio.Task[Reading]] = {}
+        self._read_ahead: dict[Topic, _EarlyReading] = {}
 
     @classmethod
     async def of(cls, session: Session) -> Self | None:
@@ -91,15 +97,17 @@ class DataSetChanges:
         """Read the data set's value while the block prepares a call of :meth:`name`, or of :meth:`grant` for a grant to
         ``grantee`` that has a new nonce. That call then needs no question of its own.
 
-        A change names the value that it replaces. So if the reading is outdated, the change is void and is repeated."""
+        A change names the value that it replaces. So if the reading is outdated, the ledger rejects the change, and it
+        is made again."""
         topic = self._data_set(header).topic
         marks = [granted(header.description.owner_identity, header.digest, grantee)] if grantee else []
-        async with self._turn(topic), meanwhile(self._changes.read([topic, *marks], contents=True)) as reading:
-            self._reserved, self._read_ahead = (topic.kind, topic.name), {topic: reading}
+        turns = self._turns(topic)
+        async with meanwhile(self._changes.read([topic, *marks], contents=True)) as reading:
+            self._read_ahead[topic] = _EarlyReading(reading, turns, turns.finished)
             try:
                 yield
             finally:
-                self._reserved, self._read_ahead = None, {}
+                self._read_ahead.pop(topic, None)
 
     async def name(self, header: DataSetHeader) -> bool:
         """Give the data set its name. The grants of another data set with this name end.
@@ -346,12 +354,13 @@ class DataSetChanges:
             raise RefusedError(Reason.UNKNOWN_OWNER, message, next_step=step)
         return DataSetValue(owner=about.owner, identity=about.owner_identity, name=about.name, digest="")
 
-    def _turn(self, topic: Topic) -> AbstractAsyncContextManager[None]:
-        """The lock for changes of this name, under any of the owner's identities."""
-        name = topic.kind, topic.name
-        if name == self._reserved:
-            return nullcontext()
-        return self._session.connection("owner").changing.setdefault(name, asyncio.Lock())
+    def _turns(self, topic: Topic) -> ChangeTurns:
+        return self._session.connection("owner").changing.setdefault(topic, ChangeTurns())
+
+    def _early_reading(self, topic: Topic) -> asyncio.Task[Reading] | None:
+        """The result of :meth:`reading_ahead`, once, unless another call of this client has changed the topic since."""
+        early = self._read_ahead.pop(topic, None)
+        return early.reading if early is not None and early.turns.finished == early.finished_before else None
 
     async def _inherited(self, reader: TopicReader | None = None) -> list[PublicIdentity]:
         return await inherited_identities(reader or self._changes, self._owner.name, self._owner.owner_identity)
@@ -404,10 +413,10 @@ class DataSetChanges:
         coordinator can hide that an attempt has entered, so ``change`` can get its own result, or a later one.
         ``adds`` is the id that it lists. Raises ``REVOKED`` if that has ended."""
         ends: list[Topic] = [ended(empty.identity, adds)] if adds else []
-        async with self._turn(empty.topic):
+        async with self._turns(empty.topic):
             topic, last = empty.topic, list[StatedChange]()
             for attempt in range(_ATTEMPTS):
-                early = self._read_ahead.pop(topic, None)  # it lacks ``ends``, but no one has seen a new id yet
+                early = self._early_reading(topic)  # it lacks ``ends``, but no one has seen a new id yet
                 reading = await (early or self._changes.read([topic, *marks, *ends], contents=True))
                 newest = reading.statements.newest(topic).digest
                 self._custodians_time = reading.statements.reached(lambda each: each.time)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import nullcontext, suppress
 from dataclasses import asdict, dataclass
@@ -35,6 +37,7 @@ from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, par
 from keyquorum_runtime.waiting import meanwhile
 
 _LISTING_SECONDS: Final = 1800.0  # for calls that list or delete all objects of a data set
+_SIMULTANEOUS_SECONDS: Final = 0.1
 _LOG = logging.getLogger("keyquorum")
 
 
@@ -150,11 +153,20 @@ class Store:
         """The store's header, and the one to send: the file's, or the store's later one if the file's epoch is gone.
 
         Raises as :func:`retained_epoch` and :func:`require_not_erased`, and warns of an epoch that is not active."""
-        async with meanwhile(_stated_epoch(self._session, header)) as early:
+        answered_at = math.inf
+
+        async def ask_about_epoch() -> KeyRecord | None:
+            nonlocal answered_at
+            try:
+                return await _stated_epoch(self._session, header)
+            finally:
+                answered_at = time.monotonic()
+
+        async with meanwhile(ask_about_epoch()) as early:
             stored = await self._header_in_store(header)
-            # The epoch's state must be the last answer, or the coordinator could hold the store's until it has ended.
-            is_outdated = early.done()
             await checked
+            # The coordinator could hold the other answers until the epoch has ended.
+            is_outdated = time.monotonic() - answered_at > _SIMULTANEOUS_SECONDS
             try:
                 await _check_epoch(self._session, header, None if is_outdated else early)
             except StateError:

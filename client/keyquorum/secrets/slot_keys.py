@@ -8,7 +8,6 @@ import os
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Final, TypeVar
 
 from keyquorum.cluster.key_release import gather
@@ -351,12 +350,14 @@ class SlotKeySource:
         for epoch, left in by_epoch.items():
             try:
                 while left:
-                    request = partial(self._open, headers=left)
-                    outcomes |= await under_epoch(self._session, self.scope.key_id, epoch, request)
+                    outcomes |= await self._open_under(epoch, left)
                     left[:] = (header for header in left if header.to_bytes() not in outcomes)
             except KeyquorumError as error:
                 outcomes |= {each.to_bytes(): error for each in left}
         return outcomes
+
+    async def _open_under(self, epoch: int, headers: Sequence[Header]) -> dict[bytes, SlotKey | KeyquorumError]:
+        return await under_epoch(self._session, self.scope.key_id, epoch, lambda record: self._open(record, headers))
 
     async def _open(self, record: KeyRecord, headers: Sequence[Header]) -> dict[bytes, SlotKey | KeyquorumError]:
         """The keys of as many of these headers as one request can name."""

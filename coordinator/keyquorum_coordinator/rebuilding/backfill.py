@@ -63,3 +63,5 @@ class JobBackfill:
                     await self._database.write(partial(note_changed, durable_objects.JOB, step))
                     while await self._records.settle():
                         pass
+        if after:
+            _log.info("records.written_for_old_jobs")

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from keyquorum.cluster.keys import KeyRecord
+from keyquorum.cluster.keys import KeyRecord, KeyStates
 from keyquorum.jobs.methods import job_id_of
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -61,8 +61,9 @@ async def test_two_of_five_renew_no_lease_on_data_of_the_present_epoch(scene, tm
         with pytest.MonkeyPatch.context() as patch:  # bob has changed his own client
             patch.setattr(KeyRecord, "require_rule_of", lambda *_: None)
             first = await bob.key("key-1", 1)
-            patch.setattr(bob._session, "for_new_job", AsyncMock(return_value=first))
+            patch.setattr(bob._session, "newest", AsyncMock(return_value=first))
             patch.setattr(bob._session, "last_newest", lambda _: None)
+            patch.setattr(KeyStates, "may_be_presumed", lambda *_: False)
             patch.setattr(bob._session, "require_not_ended", lambda *_: None)
             for name, module in list(sys.modules.items()):  # the coordinator admits it
                 if name.startswith("keyquorum_coordinator") and hasattr(module, "is_retired"):

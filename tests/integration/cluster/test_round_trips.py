@@ -9,9 +9,11 @@ from contextlib import contextmanager
 
 import pytest
 
+import keyquorum.aio
 from keyquorum_core.errors import Reason, RefusedError
 from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene
 from tests.support.bed.wire import COORDINATOR
+from tests.support.cluster import eventually
 
 __all__ = ["running_cluster", "scene"]
 pytestmark = pytest.mark.slow
@@ -140,16 +142,44 @@ async def test_pushes_of_different_names_do_not_wait_for_each_other(scene, tmp_p
         assert [(stored.name, stored.complete) for stored in await client.data_sets()] == [("a", True), ("b", True)]
 
 
-async def test_a_migration_rewraps_its_data_sets_together(scene, tmp_path):
+async def test_a_migration_rewraps_its_data_sets_together(scene, tmp_path, caplog):
     async with connect(scene) as client:
-        for name in "ab":
+        for name in "abcdef":
             await client.data_push(file := await encrypted(client, tmp_path, name))
             file.unlink()
         await client.key_rotate("key-1")
         with waiting_for_each_other(scene, "DataStore/Announce", "DataStore/Announce"):
             migration = await client.data_migrate(require_backups=False)
-        assert [item.name for item in migration.moved] == ["a", "b"]
-        assert [stored.epoch for stored in await client.data_sets()] == [2, 2]
+        assert [item.name for item in migration.moved] == list("abcdef")
+        assert {stored.epoch for stored in await client.data_sets()} == {2}
+    assert "not committed yet" not in caplog.text
+
+
+async def test_a_push_asks_about_its_epoch_again_if_another_answer_comes_late(scene, tmp_path):
+    async with connect(scene) as client:
+        file = await encrypted(client, tmp_path, "cohort")
+        questions = scene.wire.record("Changes/State", at=COORDINATOR).calls
+        before_announcing = []
+
+        async def answer_late(_):
+            await asyncio.to_thread(eventually, lambda: questions and questions[0].answers, "the epoch's state")
+            await asyncio.sleep(1)
+
+        scene.wire.rewrite("Cluster/CheckClassification", answer_late)
+        scene.wire.rewrite_requests("DataStore/Announce", lambda _: before_announcing.extend(questions))
+        await client.data_push(file)
+    assert len(before_announcing) >= 2
+
+
+async def test_simultaneous_calls_ask_once_for_a_passphrase_that_is_wrong(scene):
+    prompts = []
+    async with connect(scene) as client:
+        path = client.profile.path
+    async with keyquorum.aio.connect(path, passphrase=lambda *_: prompts.append("asked") or "wrong") as client:
+        await asyncio.gather(*(fails(Reason.PASSPHRASE, client.jobs()) for _ in range(3)))
+        asked_together = len(prompts)
+        await fails(Reason.PASSPHRASE, client.jobs())
+    assert len(prompts) == 2 * asked_together > 0
 
 
 async def test_a_grant_whose_early_reading_is_outdated_keeps_the_other_change(scene, tmp_path):

@@ -192,9 +192,10 @@ def reserve_findings(
     """A warning while the custodians that serve can decrypt small secrets, but cannot confirm a new slot."""
     serving = [each.custodian for each in custodians if each.serving]
     away = [each.custodian for each in custodians if not each.serving]
+    if not away or not quorum.is_qualified(serving):
+        return
     rules = {key.record.quorum if key.record else quorum for key in keys if key.active and not key.canary}
-    confirm_slots = (confirms(rule, rule.mask([name for name in serving if name in rule.ids])) for rule in rules)
-    if away and quorum.is_qualified(serving) and not all(confirm_slots):
+    if not all(confirms(rule, rule.mask([name for name in serving if name in rule.ids])) for rule in rules):
         active = {(key.key_id, key.epoch) for key in keys if key.active}
         lowest = [level for level in reserves if (level.key_id, level.epoch) in active][:5]
         counts = ", ".join(f"{level.left:,} of {level.size:,} for {level.key_id}/{level.name}" for level in lowest)

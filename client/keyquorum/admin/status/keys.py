@@ -197,8 +197,10 @@ async def unconfirmed_older(
     """The active epochs that may be from before the upgrade, unless a quorum states them as their keys' newest.
 
     A profile can lack the roster of an epoch, so only custodians can tell. ``changes`` is None if they are away."""
-    records = (each.record for each in keys if each.active)
-    older = [each for each in records if each is not None and may_be_older(each, profile)]
+    records = [key.record for key in keys if key.active and key.record is not None]
+    of_each_roster = {record.roster_digest: record for record in records}
+    older_rosters = {digest for digest, record in of_each_roster.items() if may_be_older(record, profile)}
+    older = [record for record in records if record.roster_digest in older_rosters]
     doubted = {(each.key_id, each.epoch) for each in older}
     if changes is None:
         return doubted

@@ -44,6 +44,8 @@ def push(
 
     If an upload is interrupted, run the command again, and it sends only the missing parts.
 
+    With --json, one file gives the data set's object, and several files give the lists `pushed` and `failed`.
+
     If a restored ledger has lost an earlier push, give the stored data set's digest instead of the file.
     """
     with output.client_of(profile, passphrase_file) as client, bars() as report:
@@ -72,7 +74,12 @@ def _push_several(
         with large_upload:
             return upload(path, progress=lambda progress: report(replace(progress, part=path.name)))
 
-    return dict(in_threads(push_one, list(dict.fromkeys(files))))
+    outcomes = {}
+    for path, outcome in in_threads(push_one, list(dict.fromkeys(files))):
+        if isinstance(outcome, KeyquorumError) and outcome.reason is Reason.PASSPHRASE:
+            raise outcome
+        outcomes[path] = outcome
+    return outcomes
 
 
 def _show_pushes(outcomes: Mapping[Path, DataSet | KeyquorumError], as_json: bool) -> None:

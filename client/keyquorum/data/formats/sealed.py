@@ -34,7 +34,7 @@ def read(opened: ByteSource) -> DataFile:
 
 @dataclass(frozen=True, slots=True)
 class ProvenSealing:
-    """A sealing key and a description for which the custodians have just opened a header."""
+    """A sealing key and a description for which the custodians have just decrypted a header."""
 
     to: SealingKey
     about: DataSetDescription
@@ -49,7 +49,7 @@ async def prove(
     export_control: str,
     name: str,
 ) -> ProvenSealing | None:
-    """Prove that the custodians open such data for this owner, because the caller may delete the original.
+    """Prove that the custodians would decrypt such data, because the caller may delete the original.
 
     Returns None if the epoch has no sealing key."""
     from keyquorum.data.sealed.sealing import describe

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -29,7 +30,6 @@ from keyquorum.services.record import ServiceRecord
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.waiting import end_tasks
 
-_REWRAPPED: Final = ("data set", "file")
 _PAUSES: Final = (0.5, 1.5)
 """Seconds between looks at what is still registered. A custodian outside the quorum may be a moment behind."""
 
@@ -173,13 +173,14 @@ async def _run(due: Sequence[_Move], key_id: str, outcome: Migration) -> set[str
             except KeyquorumError as error:
                 results[position] = error
 
-    rewraps = iter([(position, move) for position, move in enumerate(due) if move.kind in _REWRAPPED])
+    is_independent = await asyncio.to_thread(_independent, due)
+    rewraps = iter([(position, move) for position, move in enumerate(due) if is_independent[position]])
     lanes = [asyncio.create_task(take_turns(rewraps)) for _ in range(DATA_SETS_AT_ONCE)]
     try:
         await asyncio.gather(*lanes)
     finally:
         await end_tasks(lanes)
-    await take_turns((position, move) for position, move in enumerate(due) if move.kind not in _REWRAPPED)
+    await take_turns((position, move) for position, move in enumerate(due) if not is_independent[position])
     failed = set()
     for position, move in enumerate(due):
         if isinstance(result := results[position], str):
@@ -188,6 +189,22 @@ async def _run(due: Sequence[_Move], key_id: str, outcome: Migration) -> set[str
             failed.add(move.kind)
             outcome.left.append(MigrationItem(move.kind, move.name, key_id, result.for_people()))
     return failed
+
+
+def _independent(due: Sequence[_Move]) -> list[bool]:
+    """For each move, whether it can run beside the others. Of several paths to one file, only the first can."""
+    files = set[tuple[int, int]]()
+
+    def is_first_path(path: str) -> bool:
+        try:
+            status = os.stat(path)
+        except OSError:
+            return False
+        is_first = (status.st_dev, status.st_ino) not in files
+        files.add((status.st_dev, status.st_ino))
+        return is_first
+
+    return [move.kind == "data set" or (move.kind == "file" and is_first_path(move.name)) for move in due]
 
 
 def _unreached(row: Dependent, holdings: _Holdings, failed: set[str]) -> Iterator[MigrationItem]:

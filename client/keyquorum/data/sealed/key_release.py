@@ -14,7 +14,7 @@ from keyquorum.cluster.inheritance import require_own, require_owners_header, re
 from keyquorum.cluster.key_release import gather
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
-from keyquorum.cluster.session import Session
+from keyquorum.cluster.session import FetchedSealingKey, Session
 from keyquorum.data.formats.epochs import warn_of_earlier_rule
 from keyquorum.data.key_requests import make_request, warn_if_recoverable
 from keyquorum.legacy.protocol import protocol_of
@@ -31,7 +31,6 @@ from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_runtime.rpc.unverified import to_verify
 
 _LOG = logging.getLogger("keyquorum")
-_REUSE_SECONDS = 300
 
 
 async def fetch_sealing_key(session: Session, key_id: str, epoch: int | None = None) -> SealingKey:
@@ -65,13 +64,11 @@ async def sealing_key_of(session: Session, stated: KeyRecord, *, reuse: bool = F
         message = f"epoch {epoch} of key {key_id} takes no new data"
         raise StateError(Reason.KEY_STATE, message, expected="active", actual=stated.state)
     stated.require_rule_of(session.profile)
-    recent, now = session.sealing_keys, session.clock()
-    fetched_at, key = recent.get(key_id, (now, None))
-    if not reuse or key is None or key.epoch != epoch or not fetched_at <= now < _reusable_until(fetched_at, key):
-        connection, request = session.connection(), pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
-        answer = to_verify(await connection.unary(connection.sealing.GetKey, request))
-        fetched_at, key = now, await asyncio.to_thread(SealingKey.open, answer.file)
-    as_fetched = key
+    recent = session.sealing_keys
+    fetched = recent.get(key_id) if reuse else None
+    if fetched is None or fetched.key.epoch != epoch or not fetched.is_recent(session.clock()):
+        fetched = await _fetch(session, key_id, epoch)
+    key = fetched.key
     present = session.profile.roster
     previous = previous_rules(session.profile.roster, session.profile.earlier.get, int(session.clock())).get(
         stated.quorum
@@ -97,12 +94,16 @@ async def sealing_key_of(session: Session, stated: KeyRecord, *, reuse: bool = F
     key.require_current(int(session.clock()))
     await session.require_unchanged(roster, key_id, epoch)
     if key.confirmed:
-        recent[key_id] = fetched_at, as_fetched
+        recent[key_id] = fetched
     return key
 
 
-def _reusable_until(fetched_at: float, key: SealingKey) -> float:
-    return min(fetched_at + _REUSE_SECONDS, (fetched_at + key.not_after) / 2)
+async def _fetch(session: Session, key_id: str, epoch: int) -> FetchedSealingKey:
+    connection = session.connection()
+    asked_at = session.clock()
+    request = pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
+    answer = to_verify(await connection.unary(connection.sealing.GetKey, request))
+    return FetchedSealingKey(await asyncio.to_thread(SealingKey.open, answer.file), asked_at)
 
 
 async def open_header(

@@ -312,6 +312,7 @@ class JobGroup:
         connection = self._session.connection("owner")
         dialer = ChannelDialer(connection.own_channel, connection.error, self._session.clock)
         try:
+            await connection.ready()  # a workload has no certificate before its login
             dialer.prepare()
             job = await settings.job.submit(self._client, {**self._files, **program_files()}, entrypoint, "executor")
         except BaseException:

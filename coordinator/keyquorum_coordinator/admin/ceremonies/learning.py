@@ -89,21 +89,22 @@ class Learning:
 
     async def verify_stored(self, pacer: Pacer) -> bool:
         """Replace the stored certificates that are invalid, or are not those that a quorum holds. Clients refuse a
-        list of keys that has one false epoch. Returns whether there was one."""
+        list of keys that has one false epoch. Returns whether one was replaced."""
         epochs = await self._ceremonies.keys()
         held = dict(self._unverified(epochs, "active"))
         held.update(islice(self._unverified(epochs, "retired"), _RETIRED_IN_A_ROUND))
         if not held:
             return False
-        rosters, has_false = await self._rosters(), False
+        rosters = await self._rosters()
+        has_replaced = False
         for page in pages(list(held)):
             async with pacer.step():
                 stored = await stored_certificates(self._database, page)
                 self._intact |= await asyncio.to_thread(_intact_among, stored, held, rosters)
             for where in sorted(stored.keys() - self._intact):
-                has_false = True
                 await self._attempt(("mend", *where), partial(self._mend, *where))
-        return has_false
+                has_replaced |= where in self._intact
+        return has_replaced
 
     def _unverified(self, epochs: Sequence[KeyEpoch], state: str) -> Iterator[tuple[EpochId, str]]:
         """The epochs in this state that are not verified yet, each with the digest that a quorum holds."""
