@@ -18,7 +18,7 @@ from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.placing import open_unfollowed
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.sealed.file import read_sealed
-from keyquorum.data.store import Announcement, DataSet, Store
+from keyquorum.data.store import AnnouncedHeader, DataSet, Store
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.streams import fill
@@ -76,7 +76,7 @@ class _Upload:
         self._present: dict[int, bytes] = {}
         """The digests of the blocks that the store has."""
 
-    async def run(self, store: Store, announced: Announcement) -> None:
+    async def run(self, store: Store, announced: AnnouncedHeader) -> None:
         if announced.is_new and self._transfer.is_small:
             await self._send_small()
         else:

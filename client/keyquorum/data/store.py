@@ -78,7 +78,7 @@ class StoredDataSet:
 
 
 @dataclass(frozen=True, slots=True)
-class Announcement:
+class AnnouncedHeader:
     """A header that the store has taken. ``register`` tells the custodians which epoch it needs."""
 
     entry: StoredDataSet
@@ -189,7 +189,7 @@ class Store:
         await announced.register()
         return announced.entry
 
-    async def begin_push(self, header: DataSetHeader, sealed_under: Roster | None) -> Announcement:
+    async def begin_push(self, header: DataSetHeader, sealed_under: Roster | None) -> AnnouncedHeader:
         """As :meth:`announce`, but the caller registers the epoch while it uploads.
 
         The file's classification and epoch are checked first. Raises the errors of :func:`check_header`."""
@@ -207,7 +207,7 @@ class Store:
         rewrapped: bool = False,
         sealed_under: Roster | None,
         checked: Awaitable[None] | None = None,
-    ) -> Announcement:
+    ) -> AnnouncedHeader:
         """``checked`` is given for a push. Nothing is stored before it has succeeded."""
         await self._check_own(header)
         # The coordinator could delay this command until the data set is removed, and pushed with its earlier epoch.
@@ -259,7 +259,7 @@ class Store:
                 " `keyquorum data deregister --key %s --epoch %d --digest %s`.",
                 *(entry.facts.name, each, header.key_id, each, file_id),
             )
-        return Announcement(entry, register, is_new=stored is None and not entry.facts.complete)
+        return AnnouncedHeader(entry, register, is_new=stored is None and not entry.facts.complete)
 
     async def _announce_again(self, stored: DataSetHeader) -> StoredDataSet:
         # The coordinator has chosen this header. An heir's signature would let a false one replace the real one.

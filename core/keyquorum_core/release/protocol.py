@@ -3,7 +3,7 @@
 A custodian seals its share to the recipient and signs the answer with a short-lived Ed25519 *answer key*. The
 custodian's hybrid identity certifies a new answer key for every 30-second window, in a :class:`WindowStatement`
 statement that is signed ahead of the releases (docs/adr/0005-short-lived-answer-keys.md). An answer to a job's worker
-is kept as a :class:`Receipt`, which counts for ever. So the identity signs it too. Whether to release is decided
+is kept as a :class:`Receipt`, which never expires. So the identity signs it too. Whether to release is decided
 elsewhere. Exact bytes: docs/spec/release.md.
 """
 

@@ -40,7 +40,7 @@ class AdminRequests:
     def withdraw(self) -> None:
         """Withdraw the open request.
 
-        It is asked anew if its cause returns. Only the admin's decision stays on record.
+        The admin is asked again if its cause returns. Only the admin's decision stays on record.
         """
         if self.open:
             with self._keystore.transaction():

@@ -45,7 +45,7 @@ def how_the_start_differs(first_entry: bytes, old_log: str, accepted: tuple[int,
     start = None
     with suppress(KeyquorumError):
         start = SuccessorLedgerEntry.parse(first_entry)
-    # Otherwise a coordinator could begin anew, or continue another log that contained less.
+    # Otherwise a coordinator could start an empty ledger, or continue another log that contained less.
     if accepted is None or start is None or start.keys_sha256 != old_log:  # check
         return ["its first entry does not name the ledger that this custodian followed"]
     size, root = accepted
