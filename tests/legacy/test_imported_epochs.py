@@ -109,8 +109,8 @@ async def test_a_quorum_reads_before_the_import_and_writes_after_it(older, monke
 
     honest = keyring.get_key
 
-    async def then_import(*arguments):
-        found = await honest(*arguments)
+    async def then_import(*arguments, **options):
+        found = await honest(*arguments, **options)
         await older.running.server.changes.take_offers(decide=True)
         return found
 
