@@ -95,6 +95,8 @@ def test_ordinary_spellings_are_taken(folder):
         ('image = "main.py"', "cannot be read"),
         ('image = "x"\npackages = "y"', "both"),
         ('packages = "pyproject.toml"', "uv.lock"),
+        pytest.param(f'packages = "{"x" * 256}"', "packages are missing", id="packages with too long a name"),
+        pytest.param(f'image = "{"x" * 256}"', "docker save", id="image with too long a name"),
     ],
 )
 def test_mistakes_are_named_with_what_is_valid(folder, text, words):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import io
 import json
+import os
 import posixpath
 import re
 import tarfile
@@ -67,7 +68,7 @@ class _Outline(NamedTuple):
 
 def read_image(path: Path, architecture: str) -> Image:
     """``architecture`` chooses among several images. Raises :class:`MalformedError` and :class:`UnavailableError`."""
-    if not path.exists():
+    if not os.path.exists(path):
         raise UnavailableError(
             Reason.NOT_FOUND, "the image is missing", expected=f"a file or folder {path}", next_step=_SAVE
         )

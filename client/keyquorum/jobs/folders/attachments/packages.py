@@ -60,7 +60,7 @@ def find_packages(folder: Path, setting: str | bool) -> Path | None:
         return _first(folder, (*_LOCKS, "requirements.txt")) if setting else None
     path = folder / Path(setting).expanduser()
     found = _first(path.parent, _LOCKS) if path.name == "pyproject.toml" else path
-    if found is None or not found.exists():
+    if found is None or not os.path.exists(found):
         expected = str(found or f"one of {', '.join(_LOCKS)} next to {path}")
         raise UnavailableError(Reason.NOT_FOUND, "the job's packages are missing", expected=expected)
     return found
