@@ -24,10 +24,12 @@ def start(layout: Layout, workers: int | None) -> dict[str, Any]:
     assert process.stdout is not None  # noqa: S101
     try:
         with process.stdout:
-            line = process.stdout.readline()
-        if not line:
+            printed = process.stdout.readline()
+            if printed.strip() == b"{":  # an error has several lines, and the process ends after it
+                printed += process.stdout.read()
+        if not printed:
             raise UnavailableError(Reason.UNAVAILABLE, "the cluster did not start", next_step=f"Read {log}")
-        ready: dict[str, Any] = json.loads(line)
+        ready: dict[str, Any] = json.loads(printed)
         if "error" in ready:
             raise error_from(ready["error"])
     except BaseException:

@@ -74,6 +74,16 @@ def test_people_can_try_a_failure(tmp_path, job):
         os.kill(started["pid"], 0)
 
 
+def test_a_cluster_that_cannot_start_in_the_background_says_why(tmp_path):
+    three = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))
+    layout = lay_out(tmp_path / "local", custodians=three, quorum={"at_least": 2})
+    (layout.custodian("ch-1") / "roster.json").unlink()
+    up = [*program("keyquorum"), "up", "--detach", "--json", "--dir", str(layout.root)]
+    done = forked.run(up, capture_output=True, text=True)
+    assert done.returncode == 1, done.stderr
+    assert "ch-1 stopped before it was ready" in json.loads(done.stdout)["error"]["message"]
+
+
 def test_a_stopped_cluster_leaves_no_files_of_a_crashed_worker(tmp_path, job):
     layout, scratch = lay_out(tmp_path / "local"), tmp_path / "scratch"
     scratch.mkdir()
