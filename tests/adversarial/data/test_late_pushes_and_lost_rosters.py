@@ -1,5 +1,6 @@
 """A push notices an epoch's end. A restored coordinator learns rosters, whichever envelopes the ledger has."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -21,6 +22,12 @@ __all__ = ["announced", "folder", "running_cluster", "scene"]
 pytestmark = pytest.mark.slow
 
 
+async def rotate_later(scene):
+    """A push takes answers that arrive within a tenth of a second for simultaneous, and a rotation can be that fast."""
+    await asyncio.sleep(1.5)
+    await rotate(scene)
+
+
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize("state", ["retired", "destroyed"])
 async def test_a_held_push_notices_the_end_of_its_epoch(scene, tmp_path, monkeypatch, caplog, announced, state):
@@ -28,7 +35,7 @@ async def test_a_held_push_notices_the_end_of_its_epoch(scene, tmp_path, monkeyp
 
     async def held(*given):
         monkeypatch.setattr(Store, "get", honest)
-        await rotate(scene)
+        await rotate_later(scene)
         if state == "destroyed":
             await _destroy(scene, 2)
         assert (await client.key("key-1", epoch=2)).state == state
@@ -55,7 +62,7 @@ async def test_a_service_sends_no_wheels_under_an_ended_epoch(scene, folder, mon
     await rotate(scene)
     monkeypatch.setattr(methods, "_seal_large_wheels", large_wheels)
     monkeypatch.setattr(methods, "_pack", lambda *_: (b"", b""))
-    hold(monkeypatch, store, "check_header", lambda: rotate(scene))
+    hold(monkeypatch, store, "check_header", lambda: rotate_later(scene))
     async with connect(scene) as client:
         with pytest.raises(KeyquorumError) as caught:
             await client.service_create(folder, key="key-1", until="1d")

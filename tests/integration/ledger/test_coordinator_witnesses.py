@@ -305,7 +305,8 @@ async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path, mon
         job, manifest = Owner().manifest()
         await alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
         await running.server.witnesses._ready.wait()
-        # A later round of cosigning could bring the checkpoint before the request does.
+        # The roster's commit, or a later round of cosigning, could bring the checkpoint before the request does.
+        await running.server.changes.rosters_entered.wait()
         monkeypatch.setattr(running.server.witnesses, "_round", AsyncMock(return_value=True))
         events = await alice.open(job)
         assert outcomes(events) == dict.fromkeys(committee.custodians, "share")
