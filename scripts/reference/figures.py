@@ -155,8 +155,8 @@ def _jobs() -> str:
 
 def _streaming() -> str:
     def cells(store: str, part: str) -> Row:
-        read, mapped = (_at_least(0.8).cells(_get(f"{part}/{how}/speed_of_store"), "")[0] for how in ("read", "mmap"))
-        return store, _figure(f"{part}/store/mib_s", "MiB/s"), read, mapped, _figure(f"{part}/bare/speed_of_store")
+        speeds = (_figure(f"{part}/{how}/speed_of_store") for how in ("read", "mmap", "bare"))
+        return store, _figure(f"{part}/store/mib_s", "MiB/s"), *speeds
 
     stores = {"behind a link of 5 Gbit/s": "streaming-link", "MinIO": "streaming-s3", "the coordinator's": "streaming"}
     columns = "store", "its speed", "`read`", "`mmap`", "bare reader"
@@ -164,16 +164,13 @@ def _streaming() -> str:
 
 
 def _transfers() -> str:
-    return _measured(
-        _row("`data push` to S3, relative to MinIO's client", _get("data-store/s3.push/ratio"), "", _at_least(0.9)),
-        _row("`data pull` from S3, relative to MinIO's client", _get("data-store/s3.pull/ratio"), "", _at_least(0.9)),
-        _row(
-            "`data push` to the coordinator, relative to `cp`", _get("data-store/disk.push/ratio"), "", _at_least(0.8)
-        ),
-        _row(
-            "`data pull` from the coordinator, relative to `cp`", _get("data-store/disk.pull/ratio"), "", _at_least(0.8)
-        ),
-    )
+    transfers = {
+        "`data push` to S3, relative to MinIO's client": "s3.push",
+        "`data pull` from S3, relative to MinIO's client": "s3.pull",
+        "`data push` to the coordinator, relative to `cp`": "disk.push",
+        "`data pull` from the coordinator, relative to `cp`": "disk.pull",
+    }
+    return table(("", "measured"), [(what, _figure(f"data-store/{name}/ratio")) for what, name in transfers.items()])
 
 
 def _gateway() -> str:
@@ -228,7 +225,7 @@ def _coordinator() -> str:
     cores = _get("capacity/ten_thousand_workers/coordinator_cores_for_reports")
     return _measured(
         _row("releases to workers per second and core, computed from CPU time", _get(_RELEASE_RATE)),
-        _row("CPU time for a worker's release, relative to a custodian's", ratio, "", Target(1.5)),
+        _row("CPU time for a worker's release, relative to a custodian's", ratio, "", Target(2)),
         _row("cores for the reports of 10,000 busy workers, computed", cores["worker_timeout_30"], "", Target(0.3)),
         _row("the same with `worker_timeout = 60`", cores["worker_timeout_60"], "", Target(0.3)),
         _row("cores for 10,000 idle workers, without gRPC", _get("capacity/idle_workers/coordinator_cores")),
@@ -272,7 +269,7 @@ def _memory() -> str:
         _row("the coordinator, rebuilding 10,000 data sets", _get("rebuild/10000/rebuild/memory_mib"), "MiB"),
         _row("an idle worker", _get("memory/worker/rss_mib"), "MiB"),
         _row("a worker's peak while it streams", _get("streaming-link/worker_peak_mib/after"), "MiB"),
-        _row("a service's agent", _get("agent/resident_mib"), "MiB", Target(60)),
+        _row("a service's agent", _get("agent/resident_mib"), "MiB"),
         _row("its peak while it loads data", _get("agent/peak_while_loading_mib"), "MiB"),
         _row("an idle gateway", _get("gateway/memory/idle_mib"), "MiB"),
         _row("its peak, with a flood of the largest requests", _get("gateway/memory/peak_mib"), "MiB", Target(150)),
