@@ -11,8 +11,8 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.admin.ceremonies.driver import CeremonyProgress
 from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.latency import Latency
-from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.legacy.protocol import protocol_of
+from keyquorum_coordinator.pacing import CEREMONIES, Pacer
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_custodian.server.calls.services import CeremoniesService
 from tests.support.custodian import Committee
@@ -62,7 +62,7 @@ class DirectFanout:
         self.roster = committee.roster
         self.quorum = committee.quorum
         self.links = {name: link(committee, name) for name in committee.ids}
-        self.precedence = Precedence()
+        self.ceremony_pacer = Pacer(CEREMONIES)
 
 
 class MortalDatabase(Database):

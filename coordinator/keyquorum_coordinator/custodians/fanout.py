@@ -22,8 +22,8 @@ import grpc.aio
 from keyquorum_coordinator.custodians.accepted_certificates import AcceptedCertificates
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import CustodianLink
-from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.custodians.tunnels import Tunnels
+from keyquorum_coordinator.pacing import CEREMONIES, Pacer
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
@@ -278,7 +278,7 @@ class Fanout:
         self._running: set[Release] = set()
         self._beyond: list[str] = []
         self._traced = tracing.enabled("coordinator")
-        self.precedence = Precedence()
+        self.ceremony_pacer = Pacer(CEREMONIES)
         self.clock_error: Callable[[], float] = lambda: 0.0
         """How many seconds the machine's clock is ahead of ``clock``."""
         self.accepted = accepted or AcceptedCertificates(roster)

@@ -12,6 +12,7 @@ MODULES: Final = {
     "keyquorum_coordinator.ceremonies": "keyquorum_coordinator.admin.ceremonies",
     "keyquorum_coordinator.ceremonies.rejoin": "keyquorum_coordinator.ledger.restoring.rejoin",
     "keyquorum_coordinator.custodians.accepted": "keyquorum_coordinator.custodians.accepted_certificates",
+    "keyquorum_coordinator.custodians.priority": "keyquorum_coordinator.pacing",
     "keyquorum_coordinator.drills": "keyquorum_coordinator.admin.drills",
     "keyquorum_coordinator.jobs.artifacts": "keyquorum_coordinator.jobs.stored.artifacts",
     "keyquorum_coordinator.jobs.causes": "keyquorum_coordinator.jobs.dispatching.causes",
@@ -195,6 +196,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "keyquorum_coordinator.metrics": {
         "Metrics": "keyquorum_coordinator.metrics:CoordinatorMetrics",
+    },
+    "keyquorum_coordinator.pacing": {
+        "Precedence": "keyquorum_coordinator.pacing:Pacer",
     },
     "keyquorum_coordinator.services.store": {
         "leased": "keyquorum_coordinator.services.agents:leased",

@@ -41,7 +41,7 @@ async def test_callers_get_a_pause_after_each_step_and_a_start_continues_the_wor
     async def pause(seconds):
         waiting = await database.read(lambda session: session.scalar(unsettled))
         written_and_waiting.append((len(records(running, "job")), waiting))
-        if len(written_and_waiting) == 2:
+        if len(written_and_waiting) == 3:
             raise InterruptedError
 
     with closing(Database(make_engine(config.database_url))) as database:
@@ -52,7 +52,7 @@ async def test_callers_get_a_pause_after_each_step_and_a_start_continues_the_wor
         pacer.note_call()
         with pytest.raises(InterruptedError):
             await JobBackfill(database, writer, pacer).write_all()
-    assert written_and_waiting == [(JOBS_IN_A_STEP, 0), (2 * JOBS_IN_A_STEP, 0)]
+    assert written_and_waiting == [(0, 0), (JOBS_IN_A_STEP, 0), (2 * JOBS_IN_A_STEP, 0)]
 
     before = records(running, "job")
     scene.running = await Running.again(config, scene.committee)

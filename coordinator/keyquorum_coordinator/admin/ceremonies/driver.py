@@ -122,7 +122,7 @@ class CeremonyDriver(ABC):
         self._changes = changes
         self.database = database
         self.links: Mapping[str, CustodianLink] = fanout.links
-        self.precedence = fanout.precedence
+        self.pacer = fanout.ceremony_pacer
         self.roster = fanout.roster
         self.identities = {custodian.id: custodian.identity for custodian in fanout.roster.custodians}
         self.plan = plan
@@ -250,7 +250,7 @@ class CeremonyDriver(ABC):
 
         missing = [self.links[name] for name in wanted if name not in answers]
         if missing:
-            async with self.precedence.step() if yields else contextlib.nullcontext():
+            async with self.pacer.step() if yields else contextlib.nullcontext():
                 await self._gather({link.id: one(link) for link in missing}, answers, errors, waiting, enough)
         return StepAnswers(answers, errors)
 

@@ -149,7 +149,7 @@ class MakeDriver(CeremonyDriver):
                 task.cancel()
 
     async def _have_committed(self, certificate: bytes) -> None:
-        async with self.precedence.step():
+        async with self.pacer.step():
             await self.decide(certificate, "it was cancelled, the key has a newer epoch, or the roster has changed")
 
     def _pass_statements_on(self, certificate: bytes, asked: StepAnswers, total: int) -> None:
