@@ -38,7 +38,8 @@ async def presuming(
         async with meanwhile(request(presumed)) as early:
             confirmed = await confirming
             # The confirmation can bring a later roster, after stolen keys of this one have answered the request.
-            if confirmed.certificate_sha256 == presumed.certificate_sha256 and session.profile.roster is roster:
+            is_same = confirmed.certificate_sha256 == presumed.certificate_sha256
+            if is_same and await session.still_trusts(roster, confirmed.key_id):
                 return confirmed, await early
     return confirmed, await request(confirmed)
 

@@ -18,6 +18,7 @@ from typing import Any
 
 from keyquorum.cluster.key_release import CLOCK_SKEW, gather
 from keyquorum.cluster.keys import KeyRecord, require_not_erased
+from keyquorum.cluster.presumed_epochs import presuming
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.legacy.protocol import protocol_of
@@ -175,22 +176,17 @@ async def with_epoch(
     """
     if epoch is None and protocol_of(session.profile.roster).marks_new_data:
         return await _with_newest(session, key, look_up, ask)
-    roster, certificates = session.profile.roster, session.certificates
-    known = [each.epoch for each in certificates.values() if each.key_id == key and epoch in (None, each.epoch)]
-    early = asyncio.create_task(ask(epoch=max(known))) if known else None
-    try:
+
+    async def confirm() -> KeyRecord:
         found = await look_up()
-        certificates[found.certificate_sha256] = found
+        session.certificates[found.certificate_sha256] = found
         if epoch is None:
             await session.check_usable(found)
-        # The look-up can bring a later roster, after stolen keys of this one have answered.
-        if early is not None and found.epoch == max(known) and await session.still_trusts(roster, key):
-            return found, await early
-    finally:
-        if early is not None:
-            early.cancel()
-            await asyncio.gather(early, return_exceptions=True)
-    return found, await ask(epoch=found.epoch)
+        return found
+
+    known = [each for each in session.certificates.values() if each.key_id == key and epoch in (None, each.epoch)]
+    likely = max(known, key=lambda record: record.epoch, default=None)
+    return await presuming(session, likely, confirm(), lambda record: ask(epoch=record.epoch))
 
 
 async def _with_newest(

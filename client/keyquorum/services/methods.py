@@ -192,11 +192,15 @@ class ServiceMethods:
             envelope, bundle = await asyncio.to_thread(_pack, found, to, owner, now, end)
             if await asyncio.to_thread(sealed.exists):
                 await self._session.require_unchanged(to.newest_roster, to.key_id, to.epoch)
-                store = Store(self._session)
                 await push(
-                    store, sealed, connections=CONNECTIONS, verify=False, progress=silent, sealed_under=to.newest_roster
+                    Store(self._session),
+                    sealed,
+                    connections=CONNECTIONS,
+                    verify=False,
+                    progress=silent,
+                    sealed_under=to.newest_roster,
+                    alongside=partial(publish_mailbox, self._session),
                 )
-                await publish_mailbox(self._session)
         manifest, payload = open_manifest(envelope, owner.identity.public)
         # The coordinator gets the service only after the ledger has listed it, so a failure here leaves nothing usable.
         decided = listing is None or await listing.service(manifest, revocation_id(subject(payload)), follows)

@@ -22,6 +22,7 @@ from keyquorum_core.datasets.header import DataSetDescription, DataSetHeader, ma
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
 from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_runtime.waiting import together
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
@@ -84,13 +85,7 @@ async def decrypt(
     """Ask the custodians to open the header, then decrypt the file."""
     header = _header_of(found)
     # Nothing is signed before a quorum has confirmed the epoch.
-    unlocking = asyncio.create_task(session.unlocked("owner"))
-    try:
-        epoch = await retained_epoch(session, found.key_id, found.epoch)
-        await unlocking
-    finally:
-        unlocking.cancel()
-        await asyncio.gather(unlocking, return_exceptions=True)
+    epoch, _ = await together(retained_epoch(session, found.key_id, found.epoch), session.unlocked("owner"))
     body_key = await key_release.open_header(session, header, progress, granted=True)
     await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report, digest=header.digest), progress)
     return DataFile.of(header, rewrap_before(epoch))
