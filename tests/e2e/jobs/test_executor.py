@@ -320,6 +320,16 @@ def test_an_exception_in_the_block_cancels_a_job_that_waits_and_says_why(client,
     assert client.job(job).state == "cancelled"
 
 
+def test_calls_learn_from_the_events_that_their_waiting_job_was_cancelled(client, monkeypatch, caplog):
+    monkeypatch.setattr(wait_reasons, "FIRST_SECONDS", 0.1)
+    caplog.set_level(logging.WARNING, "keyquorum")
+    with client.executor(gpus=1, **OPTIONS) as executor:
+        (job,), future = executor.jobs, executor.submit(abs, 1)
+        eventually(lambda: "GPU" in caplog.text, "the job waits")
+        client.cancel(job)
+        assert "cancelled" in future.exception(30).message
+
+
 def test_closing_the_client_ends_its_executor(running, client):
     with running.connect() as other:
         executor = other.executor(**OPTIONS)

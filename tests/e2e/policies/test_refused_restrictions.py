@@ -68,7 +68,7 @@ def test_a_withheld_cancellation_is_not_confirmed(running, deceived, job):
 def test_a_request_for_approvals_is_refused_although_the_coordinator_cannot_list_it(running, deceived, job):
     def fail_to_list(answer):
         if not answer.statements:
-            raise RuntimeError("no list")
+            raise StateError(Reason.STATE, "no list")
 
     digest = secrets.token_hex(32)
     with deceived.liar.editing("Changes/State", fail_to_list):

@@ -147,7 +147,7 @@ class Liar(grpc.GenericRpcHandler):
 
     @contextmanager
     def editing(self, name: str, edit: Callable[[Message], object]) -> Iterator[None]:
-        """Let ``edit`` change each answer of the RPC ``SERVICE/METHOD``."""
+        """Let ``edit`` change each answer of the RPC ``SERVICE/METHOD``, or raise the error that the caller gets."""
         rpc = f"/keyquorum.v1.{name}"
         assert rpc in self._rpcs
         self._edits[rpc] = edit
@@ -178,7 +178,10 @@ class Liar(grpc.GenericRpcHandler):
             for answer in map(
                 GetMessageClass(self._rpcs[rpc].output_type).FromString, self._pass_on(rpc, sent, context)
             ):
-                edit(answer)
+                try:
+                    edit(answer)
+                except KeyquorumError as error:
+                    _fail(context, error)
                 yield answer.SerializeToString()
             return
         if self._silent and rpc == _DERIVE:
