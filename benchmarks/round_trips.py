@@ -8,6 +8,7 @@ The worker stays beside the coordinator.
 from __future__ import annotations
 
 import itertools
+import logging
 import statistics
 import time
 from collections.abc import Callable, Sequence
@@ -23,6 +24,8 @@ from keyquorum_runtime.listeners.ports import choose_port
 
 KEY, CLASSIFICATION = "bench", "research"
 ROUND_TRIP_SECONDS = 0.1
+SETTLING_SECONDS = 0.4
+"""The pause before each call. A worker that still cleans up after the previous job would hide some round trips."""
 AIMS = {
     "decrypt": (1, 1),
     "decrypt_in_new_client": (3, 1),
@@ -98,6 +101,7 @@ def _median_seconds(call: Callable[[], object], delayed: Sequence[Distance], rep
         relay.set(ROUND_TRIP_SECONDS * 1000 / 2)
     seconds = []
     for _ in range(repeats + 1):
+        time.sleep(SETTLING_SECONDS)
         started = time.perf_counter()
         call()
         seconds.append(time.perf_counter() - started)
@@ -107,6 +111,7 @@ def _median_seconds(call: Callable[[], object], delayed: Sequence[Distance], rep
 
 
 def measure(scratch: Path, *, repeats: int = 5) -> dict[str, object]:
+    logging.getLogger("keyquorum").setLevel(logging.ERROR)  # each grant warns that it replaces the previous one
     layout = create(scratch / "cluster", temporary=True)
     connect = partial(keyquorum.connect, layout.profile, passphrase=layout.owner_passphrase.read_text())
     results: dict[str, object] = {}
