@@ -13,6 +13,7 @@ import sqlite3
 import sys
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass, field, replace
@@ -155,9 +156,16 @@ class Stage:
         return self.rows(_STATE)
 
     def settled_state(self) -> list[tuple[Any, ...]]:
-        """:meth:`state`, once all custodians have the same."""
-        eventually(lambda: len({tuple(self.select(name, _STATE, ())) for name, _ in CUSTODIANS}) == 1, "they agree")
+        """:meth:`state`, once no custodian is ahead of the others or behind them."""
+        eventually(self._is_settled, "the custodians agree")
         return self.state()
+
+    def _is_settled(self) -> bool:
+        """One custodian may lack an epoch, because a scene about repairs can leave it that way."""
+        changes = {self.select(name, "SELECT count(*) FROM changes", ())[0] for name, _ in CUSTODIANS}
+        query = "SELECT key_id, epoch, state FROM epochs"
+        holders = Counter(row for name, _ in CUSTODIANS for row in set(self.select(name, query, ())))
+        return len(changes) == 1 and 1 not in holders.values()
 
     def epochs(self, key: str) -> dict[int, str]:
         return dict(self.rows("SELECT epoch, state FROM epochs WHERE key_id = ? ORDER BY epoch", key))
