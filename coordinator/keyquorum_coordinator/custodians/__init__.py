@@ -9,7 +9,6 @@
 - ``bounds``: bounds the numbers in custodians' messages
 - ``circuit_breaker``: pauses calls to a custodian that fails repeatedly
 - ``latency``: recent latency, for ranking and hedging
-- ``priority``: lets releases go before ceremonies
 - ``quotas``: how much of their quotas owners have used
 - ``roster_reports``: what custodians tell a new coordinator about their roster, before they accept its calls
 - ``tunnels``: reaches custodians that have no open port
