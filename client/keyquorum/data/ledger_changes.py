@@ -128,6 +128,7 @@ class DataSetChanges:
         with ledger_report() as report:
             async with meanwhile(self._update(report, sent, change, what, restricts=True)) as naming:
                 has_others = await self._remove_elsewhere(report, sent, what, naming)
+                await naming
         # The coordinator could delay two pushes under different identities, so that each removes the other's name.
         if has_others and not (await self._newest(sent)).digest:
             message = f"the custodians that answer have no data set {sent.name}: another command may have removed it"
