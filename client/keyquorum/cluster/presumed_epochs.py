@@ -37,9 +37,10 @@ async def presuming(
         roster = session.profile.roster
         async with meanwhile(request(presumed)) as early:
             confirmed = await confirming
-            # The confirmation can bring a later roster, after stolen keys of this one have answered the request.
-            is_same = confirmed.certificate_sha256 == presumed.certificate_sha256
-            if is_same and await session.still_trusts(roster, confirmed.key_id):
+            await session.require_roster(confirmed.key_id)
+            # The confirmation can bring a later roster. Stolen keys of this one may have answered the request, or the
+            # request may have failed because its answer was already for the later one.
+            if confirmed.certificate_sha256 == presumed.certificate_sha256 and session.profile.roster is roster:
                 return confirmed, await early
     return confirmed, await request(confirmed)
 

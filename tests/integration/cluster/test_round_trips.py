@@ -11,7 +11,7 @@ import pytest
 
 import keyquorum.aio
 from keyquorum_core.errors import Reason, RefusedError
-from tests.support.bed.cluster import ABOUT, connect, fails, running_cluster, scene
+from tests.support.bed.cluster import ABOUT, connect, fails, next_roster, running_cluster, scene
 from tests.support.bed.wire import COORDINATOR
 from tests.support.cluster import eventually
 
@@ -110,6 +110,21 @@ async def test_a_second_file_needs_neither_certificate_nor_sealing_key_until_a_r
         await operator.key_rotate("key-1")
         third = await encrypted(client, tmp_path, "third")
         assert (await client.decrypt(third, tmp_path / "decrypted")).epoch == 2
+
+
+async def test_a_renewal_of_the_roster_does_not_fail_the_next_encryption(scene, tmp_path):
+    async with connect(scene) as client:
+        await client.encrypt("key-1", b"secret", **ABOUT)  # now it knows the epoch, but not its sealing key
+        await next_roster(scene)
+        await client.jobs()  # connects to the restarted coordinator
+        early = scene.wire.record("Sealing/GetKey", at=COORDINATOR).calls
+
+        async def answer_after_the_early_request(_):
+            await asyncio.to_thread(eventually, lambda: early and early[0].answers, "the sealing key")
+
+        scene.wire.rewrite("Changes/State", answer_after_the_early_request, at=COORDINATOR)
+        await client.decrypt(await encrypted(client, tmp_path, "cohort"), tmp_path / "back")
+    assert (tmp_path / "back").read_text() == "patients"
 
 
 async def test_a_small_push_asks_its_questions_together_and_sends_its_blocks_together(scene, tmp_path):
