@@ -67,18 +67,27 @@ def _push_several(
     from keyquorum_core.datasets.body import BLOCK_BYTES
 
     large_upload = threading.Lock()
+    unlock_failures: list[KeyquorumError] = []
+
+    def upload_unless_locked(path: Path, **options: ProgressCallback) -> DataSet:
+        if unlock_failures:  # another attempt would ask for the passphrase again
+            raise unlock_failures[0]
+        try:
+            return upload(path, **options)
+        except KeyquorumError as error:
+            if error.reason is Reason.PASSPHRASE:
+                unlock_failures.append(error)
+            raise
 
     def push_one(path: Path) -> DataSet:
         if not os.path.isfile(path) or os.path.getsize(path) <= BLOCK_BYTES:
-            return upload(path)
+            return upload_unless_locked(path)
         with large_upload:
-            return upload(path, progress=lambda progress: report(replace(progress, part=path.name)))
+            return upload_unless_locked(path, progress=lambda progress: report(replace(progress, part=path.name)))
 
-    outcomes = {}
-    for path, outcome in in_threads(push_one, list(dict.fromkeys(files))):
-        if isinstance(outcome, KeyquorumError) and outcome.reason is Reason.PASSPHRASE:
-            raise outcome
-        outcomes[path] = outcome
+    outcomes = dict(in_threads(push_one, list(dict.fromkeys(files))))
+    if unlock_failures and all(isinstance(outcome, KeyquorumError) for outcome in outcomes.values()):
+        raise unlock_failures[0]
     return outcomes
 
 
