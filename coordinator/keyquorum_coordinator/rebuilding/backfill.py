@@ -56,10 +56,10 @@ class JobBackfill:
         while job_ids := await self._database.read(partial(finished_jobs, after)):
             after = job_ids[-1]
             for first in range(0, len(job_ids), JOBS_IN_A_STEP):
-                if not self._records.is_current:
-                    return
                 step = job_ids[first : first + JOBS_IN_A_STEP]
                 async with self._pacer.step():
+                    if not self._records.is_current:
+                        return
                     await self._database.write(partial(note_changed, durable_objects.JOB, step))
                     while await self._records.settle():
                         pass
