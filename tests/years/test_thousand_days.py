@@ -259,7 +259,10 @@ def lose_a_custodian(site, _):
 
 
 def lose_the_coordinator(site, _):
-    """docs/guides/coordinator/ledger.md. The backup lacks a job, a rotation and their leaves."""
+    """docs/guides/coordinator/ledger.md. The backup lacks a job, a rotation and their ledger entries.
+
+    The store is in the same folder, so the job's result is lost, and the status must say so.
+    """
     process, folder, backup = site.cluster.coordinator, site.layout.coordinator, site.new_path()
     process.stop()
     shutil.copytree(folder, backup)
@@ -275,9 +278,15 @@ def lose_the_coordinator(site, _):
     backup.rename(folder)
     site.restart(process)
     site.settle()
-    assert site.coordinator("status")["ledger"]["size"] >= size
+    eventually(lambda: "in the ledger, but not in the store" in losses(site), "the status reports the loss", 120)
+    assert site.coordinator("status", status=1)["ledger"]["size"] >= size
     eventually(lambda: epochs(site, ARCHIVE)[0]["epoch"] == epoch, "the coordinator learns the newest epoch", 120)
     site.read(file)
+
+
+def losses(site):
+    findings = site.coordinator("status", status=None)["findings"]
+    return "\n".join(each["text"] for each in findings if each["about"] == "lost")
 
 
 def lose_the_hsm(site, _):
