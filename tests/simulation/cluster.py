@@ -16,6 +16,8 @@ from tests.support.vendor import known_rsa_keys
 
 CONTROLS = {"data_sets": True, "services": True, "maximum_lifetime": "90d"}
 AS_OPERATOR = f"--profile {OPERATOR}/profile.toml"
+QUESTIONS_AFTER_AN_UPGRADE = ("does not know who voted before", "does not know the epoch before")
+"""A new custodian asks these besides the one approval of a change, because the ledger lacks the earlier documents."""
 
 
 class CommandError(Exception):
@@ -33,6 +35,7 @@ class Cluster:
         self.processes = []
         self._running = {}
         self._approvals = Counter()
+        self._separate_questions = QUESTIONS_AFTER_AN_UPGRADE if kind.endswith("upgraded") else ()
 
     @property
     def nodes(self):
@@ -190,9 +193,9 @@ class Cluster:
         for name in filter(self.is_running, self.custodians):
             try:
                 listed = self.run(name, f"keyquorum-custodian approve --dir {name}")
-                for request in re.findall(r"(?m)^[0-9a-f]{32}", listed):
+                for request, text in re.findall(r"(?m)^([0-9a-f]{32})(.*(?:\n .*)*)", listed):
                     self.run(name, f"keyquorum-custodian approve {request} --yes --dir {name}")
-                    self._approvals[name] += 1
+                    self._approvals[name] += not any(question in text for question in self._separate_questions)
             except CommandError:
                 continue  # it is restarting, and the admin looks again later
 

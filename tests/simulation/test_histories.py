@@ -206,6 +206,12 @@ def test_data_survives_a_stricter_rule_and_new_custodians(simulate):
     assert "pull bob d0 -> ok" in audit
 
 
+@pytest.mark.soak
+def test_an_upgraded_cluster_grows_to_a_rule_under_which_its_old_custodians_are_no_quorum(simulate):
+    told = simulate("--story", "2-of-3-upgraded; change_rule 4-of-5; rewrap d0")
+    assert all(f"{line} -> ok" in told for line in ("change_rule 4-of-5", "rewrap d0")), told
+
+
 def test_background_loops_outlive_a_lack_of_threads(simulate, tmp_path):
     simulate("--story", "2-of-3; lack_threads coordinator 6; lack_threads de-1 6", "--outputs", tmp_path / "outputs")
     assert "background.internal_error" in (tmp_path / "outputs").read_text()
