@@ -27,30 +27,41 @@ _real_variable = type(os.environ).__getitem__
 
 
 class Lock:
+    """All simulated processes share the global variables of a module, so a kill must free the process's locks."""
+
     def __init__(self):
-        self._is_locked = False
+        self._holder = None
         self._waiting = deque()
 
     def acquire(self, blocking=True, timeout=-1):
-        if not self._is_locked:
-            self._is_locked = True
+        process = current_process()
+        if self._holder is None:
+            self._give_to(process)
             return True
         if not blocking:
             return False
         turn = Alarm()
-        self._waiting.append(turn)
+        self._waiting.append((process, turn))
         if not turn.wait(None if timeout < 0 else timeout):
-            self._waiting.remove(turn)
+            self._waiting.remove((process, turn))
         return turn.has_rung
 
+    def _give_to(self, process):
+        self._holder = process
+        process.resources[self] = self.release
+
     def release(self, *_):
-        if self._waiting:
-            self._waiting.popleft().ring()
-        else:
-            self._is_locked = False
+        if self._holder is not None:
+            self._holder.resources.pop(self, None)
+            self._holder = None
+        while self._waiting and self._holder is None:
+            process, turn = self._waiting.popleft()
+            if not process.is_killed:
+                self._give_to(process)
+                turn.ring()
 
     def locked(self):
-        return self._is_locked
+        return self._holder is not None
 
     __enter__ = acquire
     __exit__ = release
@@ -64,9 +75,10 @@ class RLock:
         self._depth = 0
 
     def acquire(self, blocking=True, timeout=-1):
-        if not self._is_owned() and not self._lock.acquire(blocking, timeout):
-            return False
-        self._owner = greenlet.getcurrent()
+        if not self._is_owned():
+            if not self._lock.acquire(blocking, timeout):
+                return False
+            self._owner, self._depth = greenlet.getcurrent(), 0
         self._depth += 1
         return True
 
