@@ -1,8 +1,9 @@
 """Counts the round trips that each everyday call waits for in sequence, under "3 of 5".
 
-One link at a time gets a round trip of 100 ms: first the one from the caller to the coordinator, and then those from
-the coordinator to all custodians. The time that this adds to a call, divided by 100 ms, is the number of round trips.
-The worker stays beside the coordinator.
+One link at a time is delayed: first the one from the caller to the coordinator, and then those from the coordinator to
+all custodians. Each call is timed with a round trip of 100 ms and with one of 300 ms, and the difference divided by
+200 ms is the number of round trips. A comparison with no delay would count too few, because the time that a call spends
+computing while it waits would cancel out part of the delay. The worker stays beside the coordinator.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from keyquorum_local.layout import Layout, create
 from keyquorum_runtime.listeners.ports import choose_port
 
 KEY, CLASSIFICATION = "bench", "research"
-ROUND_TRIP_SECONDS = 0.1
+NEAR_SECONDS, FAR_SECONDS = 0.1, 0.3
 SETTLING_SECONDS = 0.4
-"""The pause before each call. A worker that still cleans up after the previous job would hide some round trips."""
+"""The pause before each call, in which the worker cleans up after the previous job."""
 AIMS = {
     "decrypt": (1, 1),
     "decrypt_in_new_client": (3, 1),
@@ -95,10 +96,10 @@ def _relays(stack: ExitStack, layout: Layout) -> dict[str, list[Distance]]:
     }
 
 
-def _median_seconds(call: Callable[[], object], delayed: Sequence[Distance], repeats: int) -> float:
+def _median_seconds(call: Callable[[], object], delayed: Sequence[Distance], round_trip: float, repeats: int) -> float:
     """The first call does not count, because the coordinator adapts its timeouts to the custodians' latency."""
     for relay in delayed:
-        relay.set(ROUND_TRIP_SECONDS * 1000 / 2)
+        relay.set(round_trip * 1000 / 2)
     seconds = []
     for _ in range(repeats + 1):
         time.sleep(SETTLING_SECONDS)
@@ -110,7 +111,13 @@ def _median_seconds(call: Callable[[], object], delayed: Sequence[Distance], rep
     return statistics.median(seconds[1:])
 
 
-def measure(scratch: Path, *, repeats: int = 5) -> dict[str, object]:
+def _round_trips(call: Callable[[], object], delayed: Sequence[Distance], repeats: int) -> float:
+    near = _median_seconds(call, delayed, NEAR_SECONDS, repeats)
+    far = _median_seconds(call, delayed, FAR_SECONDS, repeats)
+    return round((far - near) / (FAR_SECONDS - NEAR_SECONDS), 1)
+
+
+def measure(scratch: Path, *, repeats: int = 3) -> dict[str, object]:
     logging.getLogger("keyquorum").setLevel(logging.ERROR)  # each grant warns that it replaces the previous one
     layout = create(scratch / "cluster", temporary=True)
     connect = partial(keyquorum.connect, layout.profile, passphrase=layout.owner_passphrase.read_text())
@@ -121,8 +128,6 @@ def measure(scratch: Path, *, repeats: int = 5) -> dict[str, object]:
         calls = EverydayCalls(connect, stack.enter_context(connect()), scratch)
         for name, aim in AIMS.items():
             call = getattr(calls, name)
-            undelayed = _median_seconds(call, (), repeats)
-            added = {link: _median_seconds(call, relays, repeats) - undelayed for link, relays in links.items()}
-            counts = {link: round(seconds / ROUND_TRIP_SECONDS, 1) for link, seconds in added.items()}
-            results[name] = {"undelayed_ms": round(undelayed * 1000), **counts, "target": aim}
+            counts = {link: _round_trips(call, relays, repeats) for link, relays in links.items()}
+            results[name] = {**counts, "target": aim}
     return results
