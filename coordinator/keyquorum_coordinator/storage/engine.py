@@ -14,7 +14,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sqlalchemy import Engine, create_engine, event
 from sqlalchemy.engine import URL, Connection, make_url
@@ -22,8 +22,6 @@ from sqlalchemy.exc import ArgumentError, DBAPIError, InvalidatePoolError
 from sqlalchemy.orm import Session
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
-
-T = TypeVar("T")
 
 _CONNECT_SECONDS: Final = 5
 _LOCK_SECONDS: Final = 8
@@ -73,8 +71,8 @@ def _parse_url(url: str) -> URL:
         start, hosts, rest = listed.groups("")
         names, ports = zip(*map(_host_and_port, hosts.split(",")), strict=True)
         return make_url(start + rest).update_query_dict({"host": ",".join(names), "port": ",".join(ports)})
-    except ValueError:  # its text can contain a part of the password
-        raise ArgumentError("a host or a port is not valid") from None
+    except (ArgumentError, ValueError):  # their texts can contain a part of the password
+        raise ArgumentError("it is not a URL, or a host or a port is not valid") from None
 
 
 def _host_and_port(text: str) -> tuple[str, str]:
@@ -215,7 +213,7 @@ def is_patient(engine: Engine) -> bool:
 # -- transactions -----------------------------------------------------------------------------------------------------
 
 
-def transaction(engine: Engine, work: Callable[[Session], T]) -> T:
+def transaction[T](engine: Engine, work: Callable[[Session], T]) -> T:
     """Run ``work`` in one transaction, which is committed when ``work`` returns, and rolled back when it raises.
 
     Raises :class:`UnavailableError` (``STORAGE``) if the database failed. The message says whether anything was
