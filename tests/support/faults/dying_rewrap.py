@@ -54,7 +54,7 @@ def rewrap(sealed: Path, fate: Fate) -> None:
     with data_key(1) as old, data_key(2) as new:
         setattr(keys, "FileIO", file)  # noqa: B010 - the type stays what it is
         setattr(tempfile, "mkstemp", fate.around(tempfile.mkstemp))  # noqa: B010
-        for name in ("copy_file_range", "fsync", "replace", "unlink"):
+        for name in {"copy_file_range", "fsync", "replace", "unlink"}.intersection(dir(os)):
             setattr(os, name, fate.around(getattr(os, name)))
         old.rewrap(sealed, new)
 

@@ -181,7 +181,7 @@ def test_a_copy_is_whole_where_the_file_system_does_not_help(tmp_path: Path, mon
     def never(*_: object) -> int:
         raise OSError(18, "Invalid cross-device link")
 
-    monkeypatch.setattr("os.copy_file_range", never)
+    monkeypatch.setattr("os.copy_file_range", never, raising=False)
     sealed = tmp_path / "sealed"
     with data_key(1) as old, data_key(2) as new:
         old.encrypt(io.BytesIO(b"p" * 3_000_000), sealed)

@@ -110,6 +110,14 @@ def data() -> None:
         _expect(len(file.read()), os.stat(file.name).st_size)
 
 
+def _memory_file(name: bytes) -> int:
+    """Portable builds of Python, such as conda's, lack ``os.memfd_create``."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(name, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "memfd_create")
+    return descriptor
+
+
 def gpu_start() -> None:
     """What the drivers of CUDA and NCCL ask of the system before they use a GPU."""
     done = threading.Event()
@@ -123,7 +131,7 @@ def gpu_start() -> None:
     listener.bind(name)
     listener.listen()
     _talk(listener, name)
-    os.close(os.memfd_create("cuda"))
+    os.close(_memory_file(b"cuda"))
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as proxy:
         proxy.bind(f"\0tmp/nccl-socket-0-{os.getpid()}".ljust(108, "\0"))
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as interfaces:
