@@ -25,7 +25,7 @@ programs() {
     provide conda   "minio-client"                                         "mc"                                            "the store's benchmark"
     provide npm     "azurite@3.35.0"                                       "azurite-blob"                                  "Azure stores"
     provide pypi    "prefect==3.10.0"                                      "prefect"                                       "orchestrators"
-    provide pypi    "distributed==2026.11.0 numpy pandas"                  "dask"                                          "the executor's benchmark"
+    provide pypi    "distributed==2027.1.0 numpy pandas"                  "dask"                                          "the executor's benchmark"
 }
 
 from_conda() { micromamba create --yes --quiet --prefix "$folder" --override-channels --channel conda-forge "$@"; }

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 members=(core protos runtime custodian coordinator client gpu_worker deploy/local deploy/kubernetes)
 
 lock() { # FILE ARGUMENT…
-    "${UV:-.venv/bin/uv}" pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-header --no-annotate \
+    "${UV:-.venv/bin/uv}" pip compile --quiet --universal --python-version 3.13 --generate-hashes --no-header --no-annotate \
         --no-emit-package keyquorum --no-emit-package keyquorum-core --no-emit-package keyquorum-protos \
         --no-emit-package keyquorum-runtime --no-emit-package keyquorum-custodian --no-emit-package keyquorum-coordinator \
         --no-emit-package keyquorum-gpu-worker -o "$@" >/dev/null

@@ -12,8 +12,9 @@ rm -f $out/keyquorum-*.tar
 .venv/bin/python -m deploy.images --role coordinator --role custodian --role worker --out $out "$@" ||
     echo "the images could not be built" >&2
 [ -e $out/systemd.tar ] || { mmdebstrap --quiet --variant=essential --dpkgopt=force-unsafe-io \
-    --include=systemd,systemd-sysv,dbus,python3,python3-venv,libstdc++6,netbase,softhsm2 bookworm $out/partial.tar &&
+    --include=systemd,systemd-sysv,dbus,python3,python3-venv,libstdc++6,netbase,softhsm2 trixie $out/partial.tar &&
     mv $out/partial.tar $out/systemd.tar; } || echo "the root file system with systemd could not be built" >&2
-.venv/bin/python -m pip download --quiet --only-binary :all: -r examples/pennylane_vqe/requirements.txt -d $out/wheels ||
+.venv/bin/python -m pip download --quiet --only-binary :all: --python-version 3.13 -d $out/wheels \
+    -r examples/pennylane_vqe/requirements.txt ||
     echo "the example's packages could not be downloaded" >&2
 exit 0

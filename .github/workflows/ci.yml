@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 90
     # The tests need root, namespaces, FUSE and Debian's packages. The init process reaps the nodes that they kill.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
     env:
       KEYQUORUM_VECTORS: ${{ github.workspace }}/vectors
@@ -38,8 +38,6 @@ jobs:
           repository: ${{ vars.VECTORS_REPOSITORY }}
           path: vectors
           persist-credentials: false
-      - name: Install Debian's Python
-        run: apt-get update && apt-get install --yes --no-install-recommends python3-venv python3-dev
       - name: Install micromamba, with which the tests get Helm
         uses: mamba-org/setup-micromamba@v2
         with:

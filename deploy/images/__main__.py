@@ -36,7 +36,7 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m deploy.images", description=__doc__)
     parser.add_argument("--role", action="append", choices=list(ROLES), help="default: all")
     parser.add_argument(
-        "--base", action="append", help="an image with Python 3.11 or newer, glibc and sh; default: make one"
+        "--base", action="append", help="an image with Python 3.13 or newer, glibc and sh; default: make one"
     )
     parser.add_argument("--suite", action="append", help="the Debian release for the base")
     parser.add_argument("--mirror", action="append", default=[], help="a Debian mirror or snapshot for the base")
@@ -44,7 +44,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--out", action="append", type=Path)
     given = parser.parse_args()
     given.base = _last("--base", given.base or [None])
-    given.suite = _last("--suite", given.suite or ["bookworm"])
+    given.suite = _last("--suite", given.suite or ["trixie"])
     given.out = _last("--out", given.out or [Path("dist/images")])
     missing = [name for name in ("buildah", *([] if given.base else ["mmdebstrap"])) if not shutil.which(name)]
     if missing:

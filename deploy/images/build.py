@@ -26,8 +26,8 @@ _CLEAN_BASE = (
 _APT_FOLDERS = ("/var/cache/apt/archives/partial", "/var/lib/apt/lists/partial")
 _VERSION = """
 import sys
-if sys.version_info < (3, 11):
-    sys.exit("The base image must have Python 3.11 or newer.")
+if sys.version_info < (3, 13):
+    sys.exit("The base image must have Python 3.13 or newer.")
 print(*sys.version_info[:2], sep=".")
 """
 # A read-only container cannot store bytecode, and would compile every module at each start.

@@ -19,7 +19,7 @@ _LAUNCHER = re.compile(rb"\A#!(/bin/sh\n'''exec'.*\n' '''|.*python.*)\n")  # the
 def install(folder: str, extras: Sequence[str], root: Path, prefix: str, python: str) -> None:
     """Install the role in ``folder`` below ``root``, for a virtual environment at the absolute path ``prefix``.
 
-    ``extras`` are more lock files, such as ``custodian/pkcs11``. ``python`` is a version such as ``3.11``. Nothing is
+    ``extras`` are more lock files, such as ``custodian/pkcs11``. ``python`` is a version such as ``3.13``. Nothing is
     compiled to bytecode. Raises :class:`subprocess.CalledProcessError`.
     """
     environment = root / prefix.lstrip("/")

@@ -78,7 +78,7 @@ class People:
     def check_the_example(self):
         job = shutil.copytree(ROOT / "examples/pennylane_vqe", self.folder / "vqe")
         settings = job / "job.toml"
-        settings.write_text('evidence = ["sev-snp"]\n' + settings.read_text())
+        settings.write_text('evidence = ["sev-snp"]\npython = "3.13"\n' + settings.read_text())
         (result,) = self.result_of(job).rglob("result.json")
         assert abs(json.loads(result.read_text())["energy_hartree"] + 1.137) < 0.002  # the ground state of H2
 

@@ -14,7 +14,7 @@ from tests.support.cluster import Running, lay_out
 
 SCRIPTS = Path(comparison.__file__).parent
 LIBRARIES = {
-    "torch_training": ["torch==2.13.0"],
+    "torch_training": ["torch==2.16.0"],
     "data_frames": ["pandas"],
     "circuits": ["pennylane"],
     "notebook": [],

@@ -43,7 +43,7 @@ JUPYTER = """
         kernel.execute_interactive("!echo answer {6 * 7}")
     """
 WORKLOADS = {
-    "torch": ("torch==2.13.0", "torchrun --standalone --nproc-per-node=2 main.py", TORCH),
+    "torch": ("torch==2.16.0", "torchrun --standalone --nproc-per-node=2 main.py", TORCH),
     "mpich": ("mpi4py\nmpich", "mpiexec -n 2 python main.py", MPI),
     "openmpi": ("mpi4py\nopenmpi", "mpiexec --oversubscribe -n 2 python main.py", MPI),
     "jupyter": ("ipykernel", "python main.py", JUPYTER),
@@ -66,7 +66,7 @@ def test_the_framework_runs(running, tmp_path, name):
 
 
 def test_the_values_of_scientific_libraries_come_back_without_allow_pickle(tmp_path):
-    packages = ["torch==2.13.0", "pandas", "scipy", "pennylane"]
+    packages = ["torch==2.16.0", "pandas", "scipy", "pennylane"]
     subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path, *packages], check=True)
     script = Path(__file__).parents[2] / "support/samples/scientific_results.py"
     subprocess.run([sys.executable, script], env={**os.environ, "PYTHONPATH": str(tmp_path)}, check=True)

@@ -142,8 +142,8 @@ def test_roles_that_are_installed_alone_do_the_main_work(machine, owner):
 
 @pytest.fixture
 def lowest(machine):
-    if sys.version_info >= (3, 12):
-        pytest.skip("the lowest versions have wheels only for the lowest Python")
+    if sys.version_info >= (3, 15):
+        pytest.skip("the lowest versions have no wheels for Python 3.15")
     wheel = f"keyquorum[local,admission] @ {machine.wheel_from_git.as_uri()}"
     return machine.environment("lowest", ["scripts/lowest.lock"], [wheel])
 

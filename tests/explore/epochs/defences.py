@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 import textwrap
 from collections.abc import Callable
-from types import CodeType
 from typing import NamedTuple
 
 from keyquorum.admin.keys.outcomes import NewEpoch
@@ -55,7 +54,8 @@ class Defence(NamedTuple):
         source = textwrap.dedent(inspect.getsource(self.function))
         assert source.count(self.text) == 1, f"{self.function.__qualname__} has changed: {self.text}"
         module = compile(source.replace(self.text, self.instead), "edited", "exec")  # annotations stay text
-        patch.setattr(self.function, "__code__", next(each for each in module.co_consts if isinstance(each, CodeType)))
+        [code] = (each for each in module.co_consts if getattr(each, "co_name", "") == self.function.__name__)
+        patch.setattr(self.function, "__code__", code)
 
 
 _NEW, _ROTATED = "upgrade create-some", "upgrade create-some rotate"

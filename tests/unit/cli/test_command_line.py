@@ -165,7 +165,7 @@ def test_the_builders_of_images_warn_of_a_repeated_option(monkeypatch, capsys):
     monkeypatch.setattr("sys.argv", ["images", *twice])
     monkeypatch.setattr("shutil.which", str)
     given = image_arguments()
-    assert (given.out.name, given.suite, given.base) == ("second", "bookworm", None)
+    assert (given.out.name, given.suite, given.base) == ("second", "trixie", None)
     assert capsys.readouterr().err.count("warning: --out takes one value") == 2
 
 
