@@ -19,7 +19,6 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks.release import KEY, lift_quota, open_parties
 from benchmarks.scale.capacity import cpu_seconds
@@ -49,10 +48,8 @@ _GIVEN_BACK = (
     " WHERE state = 'ready' AND detail <> '' GROUP BY 1"
 )
 
-T = TypeVar("T")
 
-
-async def _for_each(items: Sequence[T], work: Callable[[T], Awaitable[str]]) -> list[str]:
+async def _for_each[T](items: Sequence[T], work: Callable[[T], Awaitable[str]]) -> list[str]:
     turns = asyncio.Semaphore(_AT_ONCE)
 
     async def one(item: T) -> str:

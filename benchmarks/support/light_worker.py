@@ -78,7 +78,8 @@ class Fleet:
 
         async def in_turn(*arguments: Any, **options: Any) -> Any:
             async with turns:
-                return await obtain_key(*arguments, **options | {"windows": ()})  # the claim's are old by now
+                options["windows"] = ()  # the claim's are old by now
+                return await obtain_key(*arguments, **options)
 
         with patch.multiple(job, Execution=Waiting, head_start_for=lambda *_: None, obtain_key=in_turn):
             yield

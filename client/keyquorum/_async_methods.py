@@ -286,7 +286,7 @@ class AsyncMethods:
 
     async def logs(
         self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the log of all attempts of a job, in chunks. With ``follow``, they arrive while the job is running.
 
         Raises the errors of :meth:`result`, except for a failed or cancelled job that has a log.
@@ -313,7 +313,7 @@ class AsyncMethods:
         """
         return await self._jobs.delete(job_id)
 
-    async def watch(self, job_id: JobId, *, after: int = 0) -> AsyncGenerator[JobEvent, None]:
+    async def watch(self, job_id: JobId, *, after: int = 0) -> AsyncGenerator[JobEvent]:
         """Yield the job's past events, and then each new event until the job finishes.
 
         ``after`` skips the events up to that sequence number. If the coordinator is unreachable, the client waits for

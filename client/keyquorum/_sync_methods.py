@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, overload
 
 from keyquorum.aio import AsyncClient
 
@@ -13,9 +13,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.files.streams import DataSink, DataSource
     from keyquorum.cluster.progress import ProgressCallback
     from keyquorum.data.file import DataFile
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def _describe(call: Callable[..., object], method: Callable[..., object], returned: str) -> None:
@@ -31,7 +28,7 @@ def _describe(call: Callable[..., object], method: Callable[..., object], return
     vars(call)["__signature__"] = inspect.signature(method).replace(return_annotation=returned)
 
 
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[SyncMethods, P], T]:
     """Return a method with the same signature and docstring that waits for the result."""
@@ -43,15 +40,15 @@ def _blocking(
     return call
 
 
-def _iterating(
-    method: Callable[Concatenate[AsyncClient, P], AsyncGenerator[T, None]],
-) -> Callable[Concatenate[SyncMethods, P], Generator[T, None, None]]:
+def _iterating[**P, T](
+    method: Callable[Concatenate[AsyncClient, P], AsyncGenerator[T]],
+) -> Callable[Concatenate[SyncMethods, P], Generator[T]]:
     """The same for a method that yields items. The new method returns an ordinary generator."""
 
     def call(self: SyncMethods, /, *args: Any, **kwargs: Any) -> Any:
         return self._iterate(getattr(self._async, method.__name__)(*args, **kwargs))
 
-    _describe(call, method, method.__annotations__["return"].removeprefix("Async").replace(", None]", ", None, None]"))
+    _describe(call, method, method.__annotations__["return"].removeprefix("Async"))
     return call
 
 
@@ -61,11 +58,11 @@ class SyncMethods(ABC):
     _async: AsyncClient
 
     @abstractmethod
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Wait for the result of ``work``."""
 
     @abstractmethod
-    def _iterate(self, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    def _iterate[T](self, items: AsyncGenerator[T]) -> Generator[T]:
         """Wait for each of the items."""
 
     submit = _blocking(AsyncClient.submit)

@@ -14,7 +14,7 @@ from concurrent.futures import CancelledError
 from contextlib import contextmanager
 from functools import partial
 from types import ModuleType, TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from keyquorum._sync_methods import SyncMethods
 from keyquorum.aio import AsyncClient, present_profile
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Client", "connect"]
 
-T = TypeVar("T")
 _CLEAN_UP_SECONDS = 6.0
 
 
@@ -162,7 +161,7 @@ class Client(SyncMethods):
             self._process = os.getpid()
         return self._loop
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         try:
             check_process()
             with self._lock:
@@ -210,7 +209,7 @@ class Client(SyncMethods):
         await self._loop.shutdown_asyncgens()
         await self._loop.shutdown_default_executor()
 
-    def _iterate(self, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    def _iterate[T](self, items: AsyncGenerator[T]) -> Generator[T]:
         try:
             while (item := self._run(_next(items))) is not None:
                 yield item
@@ -219,11 +218,11 @@ class Client(SyncMethods):
                 self._run(_close(items))
 
 
-async def _next(items: AsyncGenerator[T, None]) -> T | None:
+async def _next[T](items: AsyncGenerator[T]) -> T | None:
     return await anext(items, None)
 
 
-async def _close(items: AsyncGenerator[T, None]) -> None:
+async def _close[T](items: AsyncGenerator[T]) -> None:
     for _ in range(100):
         try:
             await items.aclose()

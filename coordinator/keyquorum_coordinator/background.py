@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Generic, TypeVar
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.waiting import set_within
 
-E = TypeVar("E")
-T = TypeVar("T")
 
-
-class BackgroundTask(Generic[E]):
+class BackgroundTask[E]:
     """A background task and its events.
 
     ``error`` is the error that ended ``task``. It must be set before the task ends, so that followers can raise it."""
@@ -54,7 +50,7 @@ class BackgroundTask(Generic[E]):
             await changed.wait()
 
 
-class SharedComputation(Generic[T]):
+class SharedComputation[T]:
     """Computes one result for all callers that wait at the same time.
 
     No caller gets a result whose computation began before its call. So a caller waits for at most two computations,

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import TypeVar
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
-class Cache(OrderedDict[Key, Value]):
+class Cache[Key, Value](OrderedDict[Key, Value]):
     """At most ``limit`` entries. An entry becomes the newest when it is set, or read with :meth:`use`.
 
     It has no lock. For a function whose result depends only on its arguments, use :func:`functools.lru_cache`.

@@ -13,18 +13,15 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any
 
 
-async def on_the_spot(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+async def on_the_spot[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """The :class:`Work` that calls the function immediately, in the same thread."""
     return function(*args, **kwargs)
 
 
-def at_once(step: Coroutine[Any, Any, T]) -> T:
+def at_once[T](step: Coroutine[Any, Any, T]) -> T:
     """Run a step that uses :func:`on_the_spot`, and return its result."""
     try:
         step.send(None)
@@ -45,7 +42,7 @@ class WorkThread:
     def __init__(self, name: str) -> None:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix=name)
 
-    async def __call__(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def __call__[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, partial(function, *args, **kwargs))
 
     def close(self) -> None:

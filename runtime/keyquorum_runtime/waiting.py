@@ -5,18 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 _CANCEL_AGAIN_SECONDS: Final = 2.0
 
-T = TypeVar("T")
-U = TypeVar("U")
-
 
 async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
-    """Wait for the event, at most so long. Returns whether it came.
-
-    In Python 3.11, ``asyncio.wait_for`` drops a cancellation that arrives together with the event."""
+    """Wait for the event, at most so long. Returns whether it came."""
     try:
         async with asyncio.timeout(seconds):
             return await event.wait()
@@ -24,7 +19,7 @@ async def set_within(event: asyncio.Event, seconds: float | None) -> bool:
         return False
 
 
-async def to_the_end(work: Coroutine[Any, Any, T]) -> T:
+async def to_the_end[T](work: Coroutine[Any, Any, T]) -> T:
     """Await ``work``. If the caller is cancelled, the work goes on, and its error is ignored."""
     task = asyncio.create_task(work)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())
@@ -46,7 +41,7 @@ async def end_tasks(tasks: Iterable[asyncio.Future[Any]]) -> None:
 
 
 @asynccontextmanager
-async def meanwhile(work: Coroutine[Any, Any, T]) -> AsyncIterator[asyncio.Task[T]]:
+async def meanwhile[T](work: Coroutine[Any, Any, T]) -> AsyncIterator[asyncio.Task[T]]:
     """Run ``work`` beside the block, so that their round trips overlap.
 
     Its error is raised only where the block awaits the task. If the block ends first, the task is cancelled.
@@ -58,7 +53,7 @@ async def meanwhile(work: Coroutine[Any, Any, T]) -> AsyncIterator[asyncio.Task[
         await end_tasks([task])
 
 
-async def together(first: Awaitable[T], second: Awaitable[U]) -> tuple[T, U]:
+async def together[T, U](first: Awaitable[T], second: Awaitable[U]) -> tuple[T, U]:
     """Await both at the same time. Errors are raised as if ``second`` had been awaited after ``first``."""
     task = asyncio.ensure_future(second)
     try:

@@ -124,7 +124,7 @@ def _attributes(kind: type) -> Iterator[str]:
         body = ast.parse(textwrap.dedent(inspect.getsource(base))).body[0].body  # type: ignore[attr-defined]
         initial = [line for each in body if getattr(each, "name", "") == "__init__" for line in each.body]
         for lines, prefix in ((body, ""), (initial, "self.")):
-            for line, following in itertools.pairwise([*lines, None]):
+            for line, following in itertools.zip_longest(lines, lines[1:]):
                 text = (
                     getattr(getattr(following, "value", None), "value", "") if isinstance(following, ast.Expr) else ""
                 )

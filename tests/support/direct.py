@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy.orm import Session
 
@@ -20,8 +20,6 @@ from tests.support.fuses import Fuse
 from tests.support.samples.databases import engine_of
 
 __all__ = ["DirectFanout", "DirectLink", "MortalDatabase", "ceremonies_of", "end_of", "open_database"]
-
-T = TypeVar("T")
 
 
 class _Calls:
@@ -70,7 +68,7 @@ class MortalDatabase(Database):
 
     fuse: Fuse | None = None
 
-    def run_write(self, work: Callable[[Session], T]) -> T:
+    def run_write[T](self, work: Callable[[Session], T]) -> T:
         if self.fuse is None:
             return super().run_write(work)
         out: list[T] = []

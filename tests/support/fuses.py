@@ -10,14 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from keyquorum_custodian.keystore.store import Keystore
 from tests.support.custodian import Committee
 
 __all__ = ["Death", "Fuse", "MortalKeystore", "burning", "restart", "survive"]
-
-T = TypeVar("T")
 
 
 class Death(BaseException):
@@ -66,7 +63,7 @@ class MortalKeystore(Keystore):
             fuse.write(super().scrub)
 
 
-def survive(committee: Committee, name: str, step: Callable[[], T]) -> T:
+def survive[T](committee: Committee, name: str, step: Callable[[], T]) -> T:
     """Run one step at a custodian. If the custodian dies, restart it from its disk and repeat the step."""
     try:
         return step()

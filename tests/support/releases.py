@@ -35,11 +35,7 @@ _MEMBERS = (
 
 
 def unpack(archive: tarfile.TarFile, folder: Path) -> None:
-    """Only for the project's own archives: Python before 3.11.4 has no filters."""
-    archive.extraction_filter = getattr(tarfile, "data_filter", None)
-    for member in archive:
-        member.uid, member.gid, member.uname, member.gname = os.getuid(), os.getgid(), "", ""
-        archive.extract(member, folder)
+    archive.extractall(folder, filter="data")
 
 
 def extract(commit: str, folder: Path) -> Path:

@@ -5,18 +5,17 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc.aio
 
 from keyquorum.cluster.connection import PATIENCE_SECONDS, ClientConnection
 
-T = TypeVar("T")
 _LOG = logging.getLogger("keyquorum")
 _AWAY_SECONDS: Final = 300
 
 
-async def follow(connection: ClientConnection, attempt: Callable[[], Awaitable[T]], what: str, step: str) -> T:
+async def follow[T](connection: ClientConnection, attempt: Callable[[], Awaitable[T]], what: str, step: str) -> T:
     """Repeats ``attempt``, which sends an order and follows it, for five minutes after the connection has broken.
 
     Then raises :class:`UnavailableError`: the outcome of ``what`` is not known yet, and ``step`` says how to find out.

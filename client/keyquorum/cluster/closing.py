@@ -8,13 +8,10 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractContextManager
-from typing import Any, Generic, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T", bound=AbstractContextManager[Any])
+from typing import Any
 
 
-class ClosingCoroutine(Coroutine[Any, Any, T], Generic[T]):
+class ClosingCoroutine[T: AbstractContextManager[Any]](Coroutine[Any, Any, T]):
     """A coroutine whose value is closed at the end of an ``async with`` block. Tasks can run it like any other."""
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
@@ -41,7 +38,9 @@ class ClosingCoroutine(Coroutine[Any, Any, T], Generic[T]):
         self._value.__exit__(*error)
 
 
-def opens(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, ClosingCoroutine[T]]:
+def opens[**P, T: AbstractContextManager[Any]](
+    method: Callable[P, Coroutine[Any, Any, T]],
+) -> Callable[P, ClosingCoroutine[T]]:
     """Decorates an asynchronous method that returns something to close."""
 
     @functools.wraps(method)

@@ -18,7 +18,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, M
 from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 import grpc
@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.workloads.workload import WorkloadIdentity
     from keyquorum_core.changes.topics import Topic
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 WaitForApprovals = Callable[[str, bytes, Sequence[str]], AsyncIterator[bool]]
 """Gets a job's id, its key request if it is one, and the people to ask. Yields whenever one more has approved."""
 
@@ -206,13 +204,13 @@ class ClientConnection(CoordinatorConnection):
                 if not workload.is_usable(self._shared.roster, self.clock()):  # the next call tries again
                     return
 
-    async def stream(
+    async def stream[Request, Response](
         self,
         method: grpc.aio.UnaryStreamMultiCallable[Request, Response],
         request: Request,
         *,
         timeout: float | None = None,
-    ) -> AsyncGenerator[UnverifiedValue[Response], None]:
+    ) -> AsyncGenerator[UnverifiedValue[Response]]:
         await self.ready()
         async with aclosing(super().stream(method, request, timeout=timeout)) as responses:
             async for response in responses:
@@ -283,7 +281,7 @@ class ClientConnection(CoordinatorConnection):
         if same and _place(found) != _place(known):
             self._profile = found
 
-    async def unary(
+    async def unary[Request, Response](
         self,
         method: grpc.aio.UnaryUnaryMultiCallable[Request, Response],
         request: Request,

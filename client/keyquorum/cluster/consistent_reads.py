@@ -9,13 +9,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import wraps
-from typing import Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Protocol
 
 from keyquorum.cluster.changes import Reading
 from keyquorum_core.changes.topics import Topic
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 class TopicReader(Protocol):
@@ -45,13 +42,13 @@ class _LastReading:
         return self.reading
 
 
-def from_one_reading(
-    function: Callable[Concatenate[TopicReader, _P], Awaitable[_T]],
-) -> Callable[Concatenate[TopicReader, _P], Coroutine[None, None, _T]]:
+def from_one_reading[**P, T](
+    function: Callable[Concatenate[TopicReader, P], Awaitable[T]],
+) -> Callable[Concatenate[TopicReader, P], Coroutine[None, None, T]]:
     """When the function needs a new topic, ask for that and all earlier ones, and run it again. It must only read."""
 
     @wraps(function)
-    async def run(changes: TopicReader, /, *given: _P.args, **named: _P.kwargs) -> _T:
+    async def run(changes: TopicReader, /, *given: P.args, **named: P.kwargs) -> T:
         if isinstance(changes, _LastReading):  # the caller begins again
             return await function(changes, *given, **named)
         last = _LastReading()

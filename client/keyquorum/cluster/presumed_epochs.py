@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.keys import KeyRecord
@@ -22,11 +22,10 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.unverified import to_verify
 from keyquorum_runtime.waiting import meanwhile
 
-T = TypeVar("T")
-Request = Callable[[KeyRecord], Coroutine[Any, Any, T]]
+type Request[T] = Callable[[KeyRecord], Coroutine[Any, Any, T]]
 
 
-async def presuming(
+async def presuming[T](
     session: Session, presumed: KeyRecord | None, confirming: Awaitable[KeyRecord], request: Request[T]
 ) -> tuple[KeyRecord, T]:
     """Return the epoch that ``confirming`` gives, and the result of ``request`` for it."""
@@ -45,7 +44,7 @@ async def presuming(
     return confirmed, await request(confirmed)
 
 
-async def under_epoch(session: Session, key_id: str, epoch: int, request: Request[T]) -> T:
+async def under_epoch[T](session: Session, key_id: str, epoch: int, request: Request[T]) -> T:
     """Call ``request`` with the epoch that :meth:`Session.certified` returns. Raises the errors of both."""
     if (known := session.known_epoch(key_id, epoch)) is not None:
         return await request(known)

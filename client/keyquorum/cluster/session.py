@@ -11,7 +11,7 @@ from copy import copy
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.changes import ClusterChanges
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from keyquorum_core.release.answers import Answers
     from keyquorum_core.release.job_binding import JobBinding
 
-T = TypeVar("T")
 
 CONFIRM_GRACE = 3.0
 """Seconds to wait for more answers that confirm a key, once there are enough answers to use it."""
@@ -424,7 +423,7 @@ class Session:
             await self.require_known_signer(manifest)
         return found
 
-    async def verified(self, connection: ClientConnection, manifest: Manifest, verify: Callable[..., T]) -> T:
+    async def verified[T](self, connection: ClientConnection, manifest: Manifest, verify: Callable[..., T]) -> T:
         """Call ``verify`` with ``roster``, ``made_for`` and ``now`` for this job.
 
         A job's proof is in the newest checkpoint, which the custodians of a later roster may have cosigned. So after

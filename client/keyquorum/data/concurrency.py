@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum_core.errors import KeyquorumError
 
 DATA_SETS_AT_ONCE: Final = 8
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
-def in_threads(
-    call: Callable[[_Item], _Result], items: Sequence[_Item]
-) -> Iterator[tuple[_Item, _Result | KeyquorumError]]:
+def in_threads[Item, Result](
+    call: Callable[[Item], Result], items: Sequence[Item]
+) -> Iterator[tuple[Item, Result | KeyquorumError]]:
     """Yield each item with its result or its error, in order. ``call`` may use the synchronous client."""
     from concurrent.futures import ThreadPoolExecutor
 
-    def attempt(item: _Item) -> _Result | KeyquorumError:
+    def attempt(item: Item) -> Result | KeyquorumError:
         try:
             return call(item)
         except KeyquorumError as error:

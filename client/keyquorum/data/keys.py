@@ -328,7 +328,7 @@ def _copy(source: FileIO, target: FileIO, total: int, progress: ProgressCallback
         size = min(_COPY_BYTES, total - done)
         try:
             count = os.copy_file_range(source.fileno(), target.fileno(), size)
-        except (OSError, AttributeError):  # only Linux has it, and not for all file systems
+        except (OSError, AttributeError):  # not every system, build of Python and file system has it
             data = source.read(size) or b""
             write_all(target, memoryview(data))
             count = len(data)

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from typing import Final, Self, TypeVar
+from typing import Final, Self, cast
 
 from keyquorum.cluster.change_outcomes import CommandReport, PartsReader, RequiredOutcome, WarningReader
 from keyquorum.cluster.changes import ClusterChanges, Reading, is_certain
@@ -54,8 +54,9 @@ from keyquorum_runtime.waiting import meanwhile
 _ATTEMPTS: Final = 12
 _ENDS_TO_CHECK: Final = 16
 _WHEN_DECIDED: Final = "Repeat the command when the missing custodians are back. Until then, the rights may go on."
-_Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
-_Listed = TypeVar("_Listed", ListedGrant, ListedService, Delegation)
+
+type _Value = DataSetValue | ServiceValue | CipherValue | Delegations
+type _Listed = ListedGrant | ListedService | Delegation
 
 
 def revocation_report() -> CommandReport:
@@ -374,21 +375,21 @@ class DataSetChanges:
             found += await self._inherited(PartsReader(report, self._changes, entering))
         return found
 
-    def _in_date(self, listed: Sequence[_Listed]) -> list[_Listed]:
+    def _in_date[Listed: _Listed](self, listed: Sequence[Listed]) -> list[Listed]:
         """An entry that is left out of a list ends. So it must have ended by the custodians' clocks too."""
         now = min(self._session.clock(), self._custodians_time)
         return [each for each in listed if each.not_after > now]
 
-    async def _newest(self, empty: _Value) -> _Value:
+    async def _newest[Value: _Value](self, empty: Value) -> Value:
         return self._value(empty, await self._changes.read([empty.topic], contents=True))
 
     @staticmethod
-    def _value(empty: _Value, reading: Reading) -> _Value:
+    def _value[Value: _Value](empty: Value, reading: Reading) -> Value:
         stated = reading.statements.newest(empty.topic)
-        return empty.of(reading.content(stated)) if stated.digest else empty
+        return cast(Value, empty.of(reading.content(stated))) if stated.digest else empty
 
     @staticmethod
-    def _fork_could_keep_grants(empty: _Value, newest: _Value, reading: Reading) -> bool:
+    def _fork_could_keep_grants[Value: _Value](empty: Value, newest: Value, reading: Reading) -> bool:
         """Whether the decided value lists something that the newest does not, and a custodian may not know that."""
         statements, tag = reading.statements, empty.topic.tag
         if not statements.problems and len({each.topic(tag).newest for each in statements.valid.values()}) == 1:
@@ -396,11 +397,11 @@ class DataSetChanges:
         decided = statements.committed(empty.topic)
         return bool(decided.digest and empty.of(reading.content(decided)).ids - newest.ids)
 
-    async def _update(
+    async def _update[Value: _Value](
         self,
         report: CommandReport,
-        empty: _Value,
-        change: Callable[[_Value, Reading], _Value | None],
+        empty: Value,
+        change: Callable[[Value, Reading], Value | None],
         what: str,
         marks: Sequence[Topic] = (),
         *,
@@ -499,7 +500,7 @@ def _revokes_grants(before: OwnerValue, after: OwnerValue) -> bool:
     return bool(before.ids - after.ids) or (isinstance(after, DataSetValue) and not after.digest)
 
 
-def with_entry(kept: list[_Listed], new: _Listed, what: str) -> tuple[_Listed, ...]:
+def with_entry[Listed: _Listed](kept: list[Listed], new: Listed, what: str) -> tuple[Listed, ...]:
     if len(kept) >= MAX_LISTED:
         raise RefusedError(Reason.QUOTA, f"this name has too many {what}", expected=f"at most {MAX_LISTED} in date")
     kept.append(new)

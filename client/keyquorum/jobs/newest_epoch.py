@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.keys import KeyRecord, fetch_key, key_states
@@ -19,7 +18,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import ignored, to_verify
 
-T = TypeVar("T")
 EARLY_BYTES = 1 << 20
 """The largest folder whose job may begin early. If the epoch is not confirmed, the folder is read a second time."""
 _NOT_NEWEST = "its epoch was not confirmed as the newest"
@@ -81,7 +79,7 @@ class NewestEpoch:
             return False
         return key_states(profile).may_be_presumed(claimed)
 
-    async def use(self, submit: Callable[[KeyRecord], Awaitable[T]]) -> T:
+    async def use[T](self, submit: Callable[[KeyRecord], Awaitable[T]]) -> T:
         """Call ``submit``, and once more if its epoch was not the newest. It must call :meth:`require_confirmed`."""
         if (assumed := self._assumed) is not None:
             limit = asyncio.timeout(None)

@@ -18,7 +18,7 @@ from keyquorum_runtime.rpc.retry import Backoff, may_pass
 _SILENT_SECONDS = 60.0
 
 
-async def events_of(connection: ClientConnection, job_id: str, after: int) -> AsyncGenerator[JobEvent, None]:
+async def events_of(connection: ClientConnection, job_id: str, after: int) -> AsyncGenerator[JobEvent]:
     """The job's events after the sequence number ``after``, up to its end."""
     skipped = read = after
     backoff, silent = connection.backoff(until=math.inf), Backoff(_SILENT_SECONDS)

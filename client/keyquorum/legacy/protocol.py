@@ -9,15 +9,13 @@ import pkgutil
 import typing
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, NamedTuple, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, NamedTuple, cast
 
 from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
     from keyquorum_core.operators.roster import Roster
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _Feature = Literal["approvals", "migrations", "reports of backups", "small secrets", "teams", "transfers", "workloads"]
 
 OLDER_PARTS: Final = {
@@ -68,11 +66,11 @@ class ClientProtocol(NamedTuple):
     no_statement: str = "no quorum of custodians agrees on it"
     """Why custodians state nothing about a subject, for people."""
 
-    def part(self, todays: type[_T]) -> type[_T]:
+    def part[T](self, todays: type[T]) -> type[T]:
         """This class, or its subclass for an older cluster."""
         if self.by_ledger:
             return todays
-        return cast("type[_T]", pkgutil.resolve_name(OLDER_PARTS[todays.__name__]))
+        return cast("type[T]", pkgutil.resolve_name(OLDER_PARTS[todays.__name__]))
 
     def require(self, feature: _Feature) -> None:
         """Raise :class:`RefusedError` (``ROSTER``; ``UNSUPPORTED`` for small secrets) in an older cluster."""
@@ -110,18 +108,15 @@ class _Session(typing.Protocol):
     def profile(self) -> Any: ...
 
 
-_S = TypeVar("_S", bound=_Session)
-
-
-def skipped_if_older(
-    check: Callable[Concatenate[_S, _P], Awaitable[_T]],
-) -> Callable[Concatenate[_S, _P], Coroutine[None, None, _T | None]]:
+def skipped_if_older[S: _Session, **P, T](
+    check: Callable[Concatenate[S, P], Awaitable[T]],
+) -> Callable[Concatenate[S, P], Coroutine[None, None, T | None]]:
     """For a check of the coordinator's word against the custodians' statements. Its first argument is the session.
 
     An older cluster has no statements. There the check does not run, and the result is None."""
 
     @wraps(check)
-    async def run(session: _S, /, *given: _P.args, **named: _P.kwargs) -> _T | None:
+    async def run(session: S, /, *given: P.args, **named: P.kwargs) -> T | None:
         if not protocol_of(session.profile.roster).by_ledger:
             return None
         return await check(session, *given, **named)

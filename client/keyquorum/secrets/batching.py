@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.release.ciphertext import SlotKey
@@ -17,14 +17,13 @@ _LONGEST_WAIT: Final = 0.25
 """Seconds that a batch waits for the one before it, which the coordinator or an approver may hold for long."""
 _DEPEND_ON_COUNT: Final = (Reason.QUOTA, Reason.POLICY, Reason.APPROVAL)
 
-_Item = TypeVar("_Item")
 Outcomes = list[SlotKey | KeyquorumError]
-_Ask = Callable[[Sequence[_Item]], Awaitable[Outcomes]]
+type _Ask[Item] = Callable[[Sequence[Item]], Awaitable[Outcomes]]
 
 
 @dataclass(eq=False)
-class _Batch(Generic[_Item]):
-    calls: dict[asyncio.Future[Outcomes | None], Sequence[_Item]] = field(default_factory=dict)
+class _Batch[Item]:
+    calls: dict[asyncio.Future[Outcomes | None], Sequence[Item]] = field(default_factory=dict)
     """The items of each call that still waits. A call's result is None if it must ask alone."""
     size: int = 0
     grown: asyncio.Event = field(default_factory=asyncio.Event)
@@ -32,7 +31,7 @@ class _Batch(Generic[_Item]):
     task: asyncio.Task[None] | None = None
 
 
-class Batcher(Generic[_Item]):
+class Batcher[Item]:
     """Collects the calls that arrive while a request is under way, and sends them as the next request.
 
     Invariant: a call joins only a request that has not begun. So the custodians decide after each call was made, as
@@ -40,13 +39,13 @@ class Batcher(Generic[_Item]):
     """
 
     def __init__(self) -> None:
-        self._open: _Batch[_Item] | None = None
-        self._newest: _Batch[_Item] | None = None
+        self._open: _Batch[Item] | None = None
+        self._newest: _Batch[Item] | None = None
         # Busy callers come back at once. Without a short wait for them, they would stay in two alternating halves.
         self._expected_calls = 0
         self._expected_until = 0.0
 
-    async def share(self, items: Sequence[_Item], ask: _Ask[_Item]) -> Outcomes:
+    async def share(self, items: Sequence[Item], ask: _Ask[Item]) -> Outcomes:
         """Returns what ``ask`` gives for these items. It must give one outcome for each item, in order."""
         if len(items) >= _MOST_ITEMS:
             return await ask(items)
@@ -68,7 +67,7 @@ class Batcher(Generic[_Item]):
                 batch.task.cancel()
         return await ask(items) if outcomes is None else outcomes
 
-    async def _run(self, batch: _Batch[_Item], before: _Batch[_Item] | None, ask: _Ask[_Item]) -> None:
+    async def _run(self, batch: _Batch[Item], before: _Batch[Item] | None, ask: _Ask[Item]) -> None:
         try:
             if before is not None:
                 await set_within(before.done, _LONGEST_WAIT)
@@ -83,7 +82,7 @@ class Batcher(Generic[_Item]):
             for answer in batch.calls:
                 answer.cancel()  # only if the event loop ends this task
 
-    async def _fill(self, batch: _Batch[_Item]) -> None:
+    async def _fill(self, batch: _Batch[Item]) -> None:
         while self._open is batch and len(batch.calls) < self._expected_calls:
             batch.grown.clear()
             seconds = self._expected_until - time.monotonic()
@@ -93,7 +92,7 @@ class Batcher(Generic[_Item]):
         if self._open is batch:
             self._open = None
 
-    async def _send(self, batch: _Batch[_Item], ask: _Ask[_Item]) -> None:
+    async def _send(self, batch: _Batch[Item], ask: _Ask[Item]) -> None:
         calls = dict(batch.calls)
         began = time.monotonic()
         outcomes = await ask([item for items in calls.values() for item in items])
@@ -108,7 +107,7 @@ class Batcher(Generic[_Item]):
             if not answer.done():
                 answer.set_result(None if asks_alone else own)
 
-    def _end(self, batch: _Batch[_Item]) -> None:
+    def _end(self, batch: _Batch[Item]) -> None:
         batch.done.set()
         if self._open is batch:
             self._open = None

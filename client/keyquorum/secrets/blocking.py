@@ -5,18 +5,16 @@ from __future__ import annotations
 import os
 from collections.abc import Coroutine, Iterable
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from keyquorum.cluster.ledger.data_uses import EpochUse
 from keyquorum.secrets.cipher import AsyncCipher, Item, WrappedKey, new_key
 from keyquorum.secrets.epochs import CipherState
 from keyquorum_core.errors import KeyquorumError
 
-_T = TypeVar("_T")
-
 
 class _Run(Protocol):
-    def __call__(self, work: Coroutine[Any, Any, _T]) -> _T: ...
+    def __call__[T](self, work: Coroutine[Any, Any, T]) -> T: ...
 
 
 class Cipher:

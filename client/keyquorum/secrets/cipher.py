@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 from weakref import WeakSet, WeakValueDictionary
 
 from keyquorum.cluster.arguments import Duration, seconds, wrong
@@ -35,7 +35,6 @@ _BITS: Final = (128, 256, 512)
 Item = bytes | tuple[bytes, bytes]
 """A plaintext or a ciphertext, alone or with its associated data."""
 _Keys = dict[bytes, SlotKey | KeyquorumError]
-_T = TypeVar("_T")
 # A key's time must also pass while the machine is suspended.
 _now: Callable[[], float] = (
     partial(time.clock_gettime, time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic
@@ -359,7 +358,7 @@ class AsyncCipher:
         self._opened_under = roster
         self._room.ciphers.add(self)
 
-    async def _from_present(self, ask: Callable[[SlotKeySource], Awaitable[_T]]) -> _T:
+    async def _from_present[T](self, ask: Callable[[SlotKeySource], Awaitable[T]]) -> T:
         """Get keys. If the client pins another roster or sets the oldest epoch meanwhile, get them again."""
         while True:
             roster, limits = self._session.profile.roster, self._limits
@@ -497,7 +496,7 @@ class AsyncCipher:
         self._writing, self._reading = None, Cache(_KEPT_KEYS)
 
 
-def _shared(work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+def _shared[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """A task whose error needs no reader, because all callers may have been cancelled."""
     task = asyncio.get_running_loop().create_task(work)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())

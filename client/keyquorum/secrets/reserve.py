@@ -10,11 +10,12 @@ import logging
 import sqlite3
 import struct
 import threading
+import weakref
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.release.reserve_copy import ENTRY
@@ -23,7 +24,6 @@ from keyquorum_core.release.slots import MAX_SLOTS, SlotScope
 Entry = tuple[bytes, bytes]
 """A ticket, and the key check of its slot."""
 
-_T = TypeVar("_T")
 _LOG: Final = logging.getLogger("keyquorum")
 _FILE: Final = "slots.sqlite"
 _LOCK_SECONDS: Final = 30
@@ -125,7 +125,7 @@ class SlotReserve:
         given = list(entries)
         self._transaction(lambda database, reserve: _set_used(database, reserve, given, used=False))
 
-    def _transaction(self, work: Callable[[sqlite3.Connection, int], _T]) -> _T:
+    def _transaction[T](self, work: Callable[[sqlite3.Connection, int], T]) -> T:
         """Raises ``STORAGE`` if another process keeps the database locked."""
         with self._lock:
             if self._in_memory is None:
@@ -137,10 +137,11 @@ class SlotReserve:
                         raise UnavailableError(Reason.STORAGE, f"another process keeps {path} locked") from None
                     _LOG.warning("warning: %s cannot be written (%s), so key slots are kept in memory.", path, error)
                     self._in_memory = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+                    weakref.finalize(self, self._in_memory.close)
             return self._commit(self._in_memory, work)
 
-    def _on_disk(self, work: Callable[[sqlite3.Connection, int], _T]) -> _T:
-        def attempt() -> _T:
+    def _on_disk[T](self, work: Callable[[sqlite3.Connection, int], T]) -> T:
+        def attempt() -> T:
             with closing(sqlite3.connect(path, timeout=_LOCK_SECONDS, isolation_level=None)) as database:
                 database.execute("PRAGMA synchronous = EXTRA")  # a power failure must not undo a commit
                 return self._commit(database, work)
@@ -156,7 +157,7 @@ class SlotReserve:
         path.unlink(missing_ok=True)
         return attempt()
 
-    def _commit(self, database: sqlite3.Connection, work: Callable[[sqlite3.Connection, int], _T]) -> _T:
+    def _commit[T](self, database: sqlite3.Connection, work: Callable[[sqlite3.Connection, int], T]) -> T:
         scope = self._scope
         with database:
             database.execute("BEGIN IMMEDIATE")

@@ -8,7 +8,7 @@ import os
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum.cluster.key_release import gather
 from keyquorum.cluster.keys import KeyRecord, require_not_erased
@@ -43,9 +43,6 @@ _SHORT_GRACE: Final = 1.0
 _LOG = logging.getLogger("keyquorum")
 
 
-_Error = TypeVar("_Error", bound=KeyquorumError)
-
-
 class _NotConfirmedError(UnavailableError):
     """A quorum has answered, but too few custodians agree to confirm a new slot."""
 
@@ -77,7 +74,7 @@ class _Failures:
     def pauses(self) -> bool:
         return time.monotonic() < self._until
 
-    def note(self, error: _Error) -> _Error:
+    def note[Error: KeyquorumError](self, error: Error) -> Error:
         self.error = error
         if not self.pauses():
             self._until, self._pause = time.monotonic() + self._pause, min(2 * self._pause, _LONGEST_PAUSE)

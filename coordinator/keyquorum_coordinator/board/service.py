@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import asynccontextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 import grpc.aio
@@ -21,7 +21,6 @@ from keyquorum_runtime.joining.board import MAX_MESSAGE
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.tls.connections import server_options
 
-T = TypeVar("T")
 _MAX_CALLS: Final = 128
 
 
@@ -49,7 +48,7 @@ class _Service(rpc.BoardServicer):
         issued = await self._checked(request, context, lambda: self._board.certify(request))
         return pb.BoardCertificate(certificate=issued)
 
-    async def _checked(self, caller: pb.BoardPass, context: Any, work: Callable[[], T]) -> T:
+    async def _checked[T](self, caller: pb.BoardPass, context: Any, work: Callable[[], T]) -> T:
         def run() -> T:
             self._board.check(caller)
             return work()

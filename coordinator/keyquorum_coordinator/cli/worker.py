@@ -10,7 +10,7 @@ import json
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 from sqlalchemy.orm import Session
@@ -21,8 +21,6 @@ from keyquorum_core.errors import Reason, StateError, printable
 from keyquorum_core.times import iso
 from keyquorum_runtime.terminal.refusals import refusals
 from keyquorum_runtime.terminal.wrapping import echo
-
-T = TypeVar("T")
 
 
 def show(directory: Directory, as_json: Json = False) -> None:
@@ -103,7 +101,7 @@ def forget(
         typer.echo(json.dumps({"forgotten": replica}) if as_json else f"Replica {replica} can join again")
 
 
-def _in_database(directory: Path, work: Callable[[Session], T], *, write: bool) -> T:
+def _in_database[T](directory: Path, work: Callable[[Session], T], *, write: bool) -> T:
     from keyquorum_coordinator import migrations
     from keyquorum_coordinator.config import load_config
     from keyquorum_coordinator.storage.database import Database

@@ -11,7 +11,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import grpc.aio
 
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 _SECONDS: Final = 3.0
 _CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
-_Answer = TypeVar("_Answer")
 
 
 def decisive_refusal(refusals: Mapping[str, KeyquorumError], quorum: Quorum) -> KeyquorumError | None:
@@ -96,14 +95,14 @@ async def try_header(fanout: Fanout, header: bytes) -> bool:
     return quorum.is_qualified(agreeing(answers))
 
 
-async def _ask_all(
+async def _ask_all[Answer](
     fanout: Fanout,
     quorum: Quorum,
-    call: Callable[[PolicyAdviceAsyncStub], Awaitable[_Answer]],
-    agreeing: Callable[[Mapping[str, _Answer]], set[str]],
-) -> dict[str, _Answer]:
+    call: Callable[[PolicyAdviceAsyncStub], Awaitable[Answer]],
+    agreeing: Callable[[Mapping[str, Answer]], set[str]],
+) -> dict[str, Answer]:
     """The answers by custodian. It stops waiting when those who agree are a quorum."""
-    answers: dict[str, _Answer] = {}
+    answers: dict[str, Answer] = {}
 
     async def ask(name: str) -> None:
         with suppress(grpc.aio.AioRpcError, KeyquorumError):

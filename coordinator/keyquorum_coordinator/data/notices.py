@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc.aio
 from sqlalchemy import func, select
@@ -28,8 +28,6 @@ from keyquorum_core.legacy.signed_notices import read_notice
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticeKeeperStub
 from keyquorum_runtime.rpc.errors import from_rpc_error
-
-T = TypeVar("T")
 
 _TIMEOUT: Final = 10.0
 _GRACE: Final = 0.5  # seconds to wait for the other custodians after a quorum has answered
@@ -139,7 +137,7 @@ class NoticeRelay:
             most.services.append(name)
         return [found[where] for where in sorted(found)]
 
-    async def _ask_all(
+    async def _ask_all[T](
         self, call: Callable[[CustodianLink], Awaitable[T]]
     ) -> tuple[dict[str, T], dict[str, KeyquorumError]]:
         """The custodians' answers, at least one, and the errors of the others."""
@@ -193,7 +191,7 @@ async def _keep(link: CustodianLink, envelope: bytes) -> bytes:
     return answer.receipt[: 16 << 10]
 
 
-async def _typed(link: CustodianLink, call: Awaitable[T]) -> T:
+async def _typed[T](link: CustodianLink, call: Awaitable[T]) -> T:
     try:
         return await call
     except grpc.aio.AioRpcError as error:

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
@@ -61,7 +61,6 @@ _COMPARE_SECONDS: Final = 1.0
 _TRANSIENT: Final = frozenset({Reason.NOT_YET_VALID, Reason.STORAGE})
 """Problems that can pass without a change to the file: such a file is read again."""
 
-T = TypeVar("T")
 Signers = tuple[Mapping[str, PublicIdentity], int]
 """The signers by name, and how many of them must sign."""
 

@@ -20,7 +20,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from keyquorum_coordinator.ledger.log import LogPosition, TransparencyLog
 from keyquorum_core.errors import (
@@ -51,7 +50,6 @@ _FETCHING_SECONDS = 60.0  # for so long, callers are asked to wait while the log
 
 _HIDDEN = frozenset({Reason.LEDGER_ROLLBACK, Reason.LEDGER_FORK})
 
-T = TypeVar("T")
 
 _log = logger()
 
@@ -300,7 +298,7 @@ class Sequencer:
         leaves."""
         return await self._read_tree(size, self._ledger.segment, first, end, size)
 
-    async def _read_tree(self, size: int, read: Callable[..., T], *arguments: object) -> T:
+    async def _read_tree[T](self, size: int, read: Callable[..., T], *arguments: object) -> T:
         await self.reach(size)  # another coordinator may have written this tree, and had it cosigned
         return await self._run(self._readers, read, *arguments)
 
@@ -357,5 +355,5 @@ class Sequencer:
         await asyncio.to_thread(self._ledger.close)
 
     @staticmethod
-    async def _run(pool: ThreadPoolExecutor, call: Callable[..., T], *arguments: object) -> T:
+    async def _run[T](pool: ThreadPoolExecutor, call: Callable[..., T], *arguments: object) -> T:
         return await asyncio.get_running_loop().run_in_executor(pool, call, *arguments)

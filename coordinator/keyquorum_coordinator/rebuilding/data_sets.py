@@ -26,6 +26,7 @@ from keyquorum_core.changes.owners import data_set_topic, replaced
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_runtime.blocks.records import Value
 
 _Row = dict[str, Any]
 
@@ -120,7 +121,7 @@ def _row(tables: Tables) -> _Row:
     return tables["data_sets"][0]
 
 
-def _changed(tables: Tables, **columns: object) -> Tables:
+def _changed(tables: Tables, **columns: Value) -> Tables:
     return {**tables, "data_sets": [_row(tables) | columns]}
 
 

@@ -10,7 +10,6 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import grpc
 import grpc.aio
@@ -32,8 +31,6 @@ from keyquorum_coordinator.storage.objects import Objects, ObjectStorage
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.waiting import end_tasks
-
-T = TypeVar("T")
 
 _log = logger()
 
@@ -96,7 +93,7 @@ class CoordinatorServer(CoordinatorParts):
         self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
         self._tasks = [asyncio.create_task(loop) for loop in loops(self)]
 
-    def _read_for_scrape(self, work: Callable[[Session], T]) -> T:
+    def _read_for_scrape[T](self, work: Callable[[Session], T]) -> T:
         """Raises ``STORAGE`` early, so that a database that hangs does not make this process look dead."""
         if (error := self.storage.database_reads.error) is not None:
             raise error.with_traceback(None)

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TypeVarTuple
 
 from keyquorum_coordinator.admin.drills.schedule import Schedule
 from keyquorum_coordinator.backup.create import last_backup
@@ -33,7 +32,6 @@ _VERSIONS_RETRY_SECONDS = 60.0
 _VERSIONS_SHARE = 0.02
 """The share of the time that listing a large bucket's versions may take."""
 
-Ts = TypeVarTuple("Ts")
 
 _log = logger()
 
@@ -42,7 +40,7 @@ def loops(parts: CoordinatorParts) -> list[Coroutine[None, None, None]]:
     """Each runs until it is cancelled."""
     bulletins = parts.config.path(parts.config.bulletins)
 
-    async def unless_standby(loop: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
+    async def unless_standby[*Ts](loop: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
         await parts.confirmation.may_work.wait()
         await keep_running(loop, *arguments)
 

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from sqlalchemy import select
 from sqlalchemy.orm import Session
@@ -31,18 +31,17 @@ _FRESH_SECONDS: Final = 10.0
 _OLDEST_SECONDS: Final = 30.0
 """A name that passes to another identity takes at most this long to count here. Custodians apply that at once."""
 _DOUBTED_SECONDS: Final = 1.0
-_T = TypeVar("_T")
 
 
-class _Stated(Generic[_T]):
+class _Stated[T]:
     """One value that custodians state. While the custodians are away, their last answer counts."""
 
-    def __init__(self, ask: Callable[[], Awaitable[_T]]) -> None:
+    def __init__(self, ask: Callable[[], Awaitable[T]]) -> None:
         self._ask = ask
-        self._asking: asyncio.Task[_T] | None = None
-        self._known: tuple[_T, float] | None = None
+        self._asking: asyncio.Task[T] | None = None
+        self._known: tuple[T, float] | None = None
 
-    async def get(self, *, doubted: bool) -> _T:
+    async def get(self, *, doubted: bool) -> T:
         """Calls in use do not wait for a newer answer, because one silent custodian makes that slow."""
         if self._known is None:
             return await asyncio.shield(self._renewal())
@@ -53,14 +52,14 @@ class _Stated(Generic[_T]):
             self._renewal()
         return value
 
-    def _renewal(self) -> asyncio.Task[_T]:
+    def _renewal(self) -> asyncio.Task[T]:
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(self._renew())
             # A caller that waits gets the error. Without one, the next call asks again.
             self._asking.add_done_callback(lambda done: done.cancelled() or done.exception())
         return self._asking
 
-    async def _renew(self) -> _T:
+    async def _renew(self) -> T:
         try:
             value = await self._ask()
         except KeyquorumError as error:

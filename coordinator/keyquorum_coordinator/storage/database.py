@@ -15,7 +15,7 @@ import hashlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from sqlalchemy import (
     BigInteger,
@@ -48,8 +48,6 @@ from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.times import duration
 
-P = ParamSpec("P")
-T = TypeVar("T")
 _READERS = 2
 _CALLERS = 4
 
@@ -443,7 +441,7 @@ class Database:
         self._readers = ThreadPoolExecutor(_READERS, thread_name_prefix="db-reader")
         self._callers = ThreadPoolExecutor(_CALLERS, thread_name_prefix="db-caller")
 
-    async def write(self, work: Callable[[Session], T]) -> T:
+    async def write[T](self, work: Callable[[Session], T]) -> T:
         """Run one transaction. It is committed when ``work`` returns, and rolled back when it raises.
 
         Raises :class:`UnavailableError` (``STORAGE``) if the database failed. Its message says whether anything was
@@ -451,32 +449,32 @@ class Database:
         """
         return await self._on(self._writer, self.run_write, work)
 
-    async def read(self, work: Callable[[Session], T]) -> T:
+    async def read[T](self, work: Callable[[Session], T]) -> T:
         """Run ``work`` on a consistent view. Raises :class:`UnavailableError` (``STORAGE``)."""
         return await self._on(self._readers, self.run_read, work)
 
-    async def read_plain(self, work: Callable[[SqlTransaction], T]) -> T:
+    async def read_plain[T](self, work: Callable[[SqlTransaction], T]) -> T:
         """As :meth:`read`, with plain SQL in place of a session."""
         return await self._on(self._readers, run_plain, self.engine, work)
 
-    async def read_single(self, work: Callable[[SqlTransaction], T]) -> T:
+    async def read_single[T](self, work: Callable[[SqlTransaction], T]) -> T:
         """As :meth:`read_plain`, for ``work`` that makes one query."""
         return await self._on(self._readers, run_single, self.engine, work)
 
-    async def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def call[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a longer function that uses :meth:`run_read` on a thread of its own. Threads that other work needs must
         not wait for the database."""
         return await self._on(self._callers, partial(function, *args, **kwargs))
 
-    def run_write(self, work: Callable[[Session], T]) -> T:
+    def run_write[T](self, work: Callable[[Session], T]) -> T:
         """As :meth:`write`, on the calling thread."""
         return transaction(self._write_engine, work)
 
-    def run_read(self, work: Callable[[Session], T]) -> T:
+    def run_read[T](self, work: Callable[[Session], T]) -> T:
         """As :meth:`read`, on the calling thread."""
         return transaction(self.engine, work)
 
-    def read_within(self, seconds: float, work: Callable[[Session], T]) -> T:
+    def read_within[T](self, seconds: float, work: Callable[[Session], T]) -> T:
         """As :meth:`run_read`, but the calling thread waits only for so long."""
         running = self._readers.submit(self.run_read, work)
         try:
@@ -492,7 +490,7 @@ class Database:
         self.engine.dispose()
 
     @staticmethod
-    async def _on(pool: ThreadPoolExecutor, call: Callable[..., T], *args: object) -> T:
+    async def _on[T](pool: ThreadPoolExecutor, call: Callable[..., T], *args: object) -> T:
         running = pool.submit(call, *args)
         try:
             async with asyncio.timeout(LONGEST_TRANSACTION):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from sqlalchemy.orm import Session
 
@@ -14,11 +14,8 @@ from keyquorum_coordinator.storage.database import Database
 _AT_ONCE: Final = 500
 _PAUSE: Final = 0.1
 
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
-
-class GroupedWrites(Generic[_Item, _Result]):
+class GroupedWrites[Item, Result]:
     """``store`` writes a group of items in a transaction, and must not fail because of one of them.
 
     ``is_busy`` gets the size of the last group. If it says so, the next one waits a moment for more items.
@@ -26,17 +23,17 @@ class GroupedWrites(Generic[_Item, _Result]):
     """
 
     def __init__(
-        self, database: Database, store: Callable[[Sequence[_Item], Session], _Result], is_busy: Callable[[int], bool]
+        self, database: Database, store: Callable[[Sequence[Item], Session], Result], is_busy: Callable[[int], bool]
     ) -> None:
         self._database = database
         self._store = store
         self._is_busy = is_busy
-        self._waiting: list[tuple[_Item, asyncio.Future[_Result]]] = []
+        self._waiting: list[tuple[Item, asyncio.Future[Result]]] = []
         self._writing: asyncio.Task[None] | None = None
 
-    async def write(self, item: _Item) -> _Result:
+    async def write(self, item: Item) -> Result:
         """Returns the result of the item's group, once that is committed. Raises as :meth:`Database.write`."""
-        done: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+        done: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self._waiting.append((item, done))
         if self._writing is None or self._writing.done():
             self._writing = asyncio.create_task(self._write_all())

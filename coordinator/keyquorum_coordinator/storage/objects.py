@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
-from typing import Final, ParamSpec, Protocol, TypeVar
+from typing import Final, Protocol
 
 import obstore
 from obstore.exceptions import BaseError
@@ -31,9 +31,6 @@ from keyquorum_core.cache import Cache
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.disk.atomic import publish, sync_file, write_staged
 from keyquorum_runtime.disk.files import local_folder
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _RETRIES: Final = 3
 _RETRY_SECONDS: Final = 20
@@ -219,7 +216,7 @@ def open_objects(place: str) -> Objects:
         ) from None
 
 
-async def stored(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def stored[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run a function of the object store on a thread. Its errors become ``STORAGE``."""
     try:
         return await asyncio.get_running_loop().run_in_executor(_THREADS, partial(call, *args, **kwargs))

@@ -10,7 +10,7 @@ import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
@@ -18,7 +18,6 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.engine import failed, first_statements, is_patient, is_writing, note_server
 
-T = TypeVar("T")
 _ROWS_IN_A_STATEMENT: Final = 100
 
 
@@ -191,7 +190,7 @@ def look_up(engine: Engine, query: str, *values: object) -> Sequence[Any]:
     return run_single(engine, lambda database: database.execute(query, values).fetchall())
 
 
-def run_plain(engine: Engine, work: Callable[[SqlTransaction], T]) -> T:
+def run_plain[T](engine: Engine, work: Callable[[SqlTransaction], T]) -> T:
     """Run ``work``, which only reads, on a consistent view. Blocking. Raises as :func:`look_up`."""
     try:
         with plain_transaction(engine) as database:
@@ -200,7 +199,7 @@ def run_plain(engine: Engine, work: Callable[[SqlTransaction], T]) -> T:
         raise failed(error) from None
 
 
-def run_single(engine: Engine, work: Callable[[SqlTransaction], T]) -> T:
+def run_single[T](engine: Engine, work: Callable[[SqlTransaction], T]) -> T:
     """As :func:`run_plain`, for ``work`` that makes one query. On PostgreSQL, that takes one round trip, not three."""
     try:
         with single_query(engine) as database:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import cache
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from sqlalchemy import Select, bindparam, select
 from sqlalchemy.orm import Session, class_mapper
@@ -12,10 +12,8 @@ from sqlalchemy.orm import Session, class_mapper
 from keyquorum_coordinator.storage.database import Base
 from keyquorum_coordinator.storage.plain_sql import SqlTransaction, marks
 
-R = TypeVar("R", bound=Base)
 
-
-def by_key(session: Session, table: type[R], *key: object) -> R | None:
+def by_key[R: Base](session: Session, table: type[R], *key: object) -> R | None:
     """As ``session.get(table, key)``."""
     if session.identity_key(table, key) in session.identity_map:
         return session.get(table, key)  # needs no statement
@@ -24,7 +22,7 @@ def by_key(session: Session, table: type[R], *key: object) -> R | None:
     return row
 
 
-def copies(database: SqlTransaction, table: type[R], condition: str, *values: object) -> list[R]:
+def copies[R: Base](database: SqlTransaction, table: type[R], condition: str, *values: object) -> list[R]:
     """The rows for which the SQL text ``condition`` holds. They have only the columns; changes are not stored."""
     names, start = _columns(table)
     rows = database.execute(f"{start} WHERE {condition}", values).fetchall()

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cache
 from importlib import import_module
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from keyquorum_core.attestation.evidence import (
     EvidenceDocument,
@@ -30,8 +30,6 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 
 FOREVER: Final = 253402300799  # 9999-12-31T23:59:59Z
-
-Section = TypeVar("Section")
 
 
 class TpmRecords(Protocol):
@@ -116,7 +114,7 @@ class Endorser:
             return replace(item, endorsements=self.endorsements(item, files, now))
 
 
-class EvidenceType(ABC, Generic[Section]):
+class EvidenceType[Section](ABC):
     """One type of evidence. ``Section`` is its part of the reference values."""
 
     def __init__(self, name: str) -> None:
@@ -199,8 +197,8 @@ class EvidenceType(ABC, Generic[Section]):
 def load_type(name: str) -> EvidenceType[Any]:
     """The type with this name in the table. The first call imports its vendor's package."""
     module = import_module(f"keyquorum_core.attestation.{EVIDENCE_TYPES[name].package}.evidence_type")
-    found: EvidenceType[Any]
-    (found,) = (each for each in module.TYPES if each.name == name)
+    declared: tuple[EvidenceType[Any], ...] = module.TYPES
+    (found,) = (each for each in declared if each.name == name)
     return found
 
 

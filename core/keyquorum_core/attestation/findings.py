@@ -8,11 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-
-_Image = TypeVar("_Image")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +66,9 @@ def root_finding(root: str, allowed: Collection[str], field: str = "root") -> Ap
     )
 
 
-def closest(compared: Iterable[tuple[_Image, list[AppraisalFinding]]]) -> tuple[_Image, list[AppraisalFinding]] | None:
+def closest[Image](
+    compared: Iterable[tuple[Image, list[AppraisalFinding]]],
+) -> tuple[Image, list[AppraisalFinding]] | None:
     """The first of the images with the fewest failed findings, and its findings. ``None`` if there is no image."""
     return min(compared, key=lambda pair: sum(not each.ok for each in pair[1]), default=None)
 

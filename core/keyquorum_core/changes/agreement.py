@@ -10,14 +10,12 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TypeVar
 
 from keyquorum_core.changes.statement import LOSS, LedgerStatement, Question, read_loss
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 
-T = TypeVar("T", bound=Hashable)
 HELD_BACK = "the change waits for its admin"
 UNDECIDED = "it waits until the change is committed"
 
@@ -105,7 +103,7 @@ class LedgerStatements:
                 return digest
         return ""
 
-    def agreed(self, what: str, value: Callable[[LedgerStatement], T]) -> T:
+    def agreed[T: Hashable](self, what: str, value: Callable[[LedgerStatement], T]) -> T:
         """Return the value on which the current statements of a quorum agree. Raises ``NO_QUORUM``."""
         stating: dict[T, list[str]] = defaultdict(list)
         for name, statement in self.current.items():

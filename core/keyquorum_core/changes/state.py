@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
@@ -15,7 +15,6 @@ from keyquorum_core.operators.bulletin import Bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
 
-T = TypeVar("T")
 _MAX_DECLARATION: Final = 16 << 10
 """The limit is small because a custodian's declaration needs only one signature."""
 
@@ -72,7 +71,7 @@ class LedgerState(Protocol):
     def newest(self, topic: Topic) -> InForce | None: ...
 
 
-def value_of_topic(topic: Topic[T], state: LedgerState) -> T:
+def value_of_topic[T](topic: Topic[T], state: LedgerState) -> T:
     """Return the topic's newest value."""
     return topic.read(state.newest(topic))
 

@@ -12,19 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, cast
+from typing import Any, Final, Protocol, cast
 
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.transcript import H
-
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    T = TypeVar("T", covariant=True, default=Any)
-else:
-    from typing import TypeVar
-
-    T = TypeVar("T", covariant=True)
 
 
 class _Entry(Protocol):
@@ -33,7 +24,7 @@ class _Entry(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Topic(Generic[T]):
+class Topic[T = Any]:
     """A key of the ledger's state: a ``kind``, and a ``name`` if the kind has several.
 
     Only ``owner`` may change an owner's topic.

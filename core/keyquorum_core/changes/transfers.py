@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, cast
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.derived_entries import (
@@ -51,8 +51,7 @@ _MAX_ENVELOPE: Final = 1 << 20
 _MAX_ACCEPTANCE: Final = 32 << 10
 """The limit is small because an acceptance needs only one identity and one signature."""
 
-_T = TypeVar("_T")
-Walk: TypeAlias = Generator[Topic, str, _T]
+type Walk[T] = Generator[Topic, str, T]
 """A generator that yields each topic that it needs, and is sent its value, which is empty if the topic is not set.
 
 :func:`follow` and :func:`follow_stated` run it.
@@ -136,7 +135,7 @@ class CompletedTransfer:
         return CompletedTransfer(owner, heir, fingerprint, by == "operators")
 
 
-def _value(topic: Topic[_T]) -> Walk[_T]:
+def _value[T](topic: Topic[T]) -> Walk[T]:
     return topic.parse((yield topic))
 
 
@@ -217,7 +216,7 @@ def walk_inheritance(name: str, fingerprint: str) -> Walk[list[CompletedTransfer
     return steps
 
 
-def follow(walk: Walk[_T], look_up: Callable[[Topic], InForce | None]) -> _T:
+def follow[T](walk: Walk[T], look_up: Callable[[Topic], InForce | None]) -> T:
     """Run a walk against a ledger, and return its result."""
     try:
         topic = next(walk)
@@ -225,17 +224,17 @@ def follow(walk: Walk[_T], look_up: Callable[[Topic], InForce | None]) -> _T:
             entry = look_up(topic)
             topic = walk.send("" if entry is None else entry.value)
     except StopIteration as end:
-        return cast("_T", end.value)
+        return cast("T", end.value)
 
 
-async def follow_stated(walk: Walk[_T], value_of_topic: Callable[[Topic], Awaitable[str]]) -> _T:
+async def follow_stated[T](walk: Walk[T], value_of_topic: Callable[[Topic], Awaitable[str]]) -> T:
     """Run a walk against the values that a quorum states, and return its result."""
     try:
         topic = next(walk)
         while True:
             topic = walk.send(await value_of_topic(topic))
     except StopIteration as end:
-        return cast("_T", end.value)
+        return cast("T", end.value)
 
 
 def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[CompletedTransfer, InForce]]:

@@ -28,7 +28,7 @@ class _Loader(yaml.SafeLoader):
         self._what, self._switches, self._octal = what, switches, octal
         self._depth = 0
 
-    def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node:
         event = self.peek_event()  # type: ignore[no-untyped-call]
         if isinstance(event, yaml.AliasEvent):
             raise _problem("aliases are not allowed", event)

@@ -21,14 +21,13 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, fields, replace
 from enum import StrEnum
 from functools import cache
-from typing import Annotated, Any, ClassVar, Final, Self, TypeAlias, TypeVar, get_type_hints
+from typing import Annotated, Any, ClassVar, Final, Self, TypeAlias, get_type_hints
 
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import CLUSTER, CUSTODIAN_ID, JOB_ID, KEY_ID, MAX_INTEGER, SHA256_HEX, describe
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-_Record = TypeVar("_Record")
 _OMITTED: Final = object()
 
 
@@ -273,14 +272,14 @@ def _values(record: type, members: Fields) -> dict[str, Any]:
     return values
 
 
-def read_members(record: type[_Record], members: Fields) -> _Record:
+def read_members[Record](record: type[Record], members: Fields) -> Record:
     """Makes a record from a JSON object with exactly its members. Raises :class:`MalformedError`."""
     values = _values(record, members)
     members.done()
     return record(**values)
 
 
-def take_members(record: type[_Record], members: Fields) -> _Record:
+def take_members[Record](record: type[Record], members: Fields) -> Record:
     """Like :func:`read_members`, but other members of the JSON object remain unread. The caller must refuse them."""
     return record(**_values(record, members))
 
@@ -299,7 +298,7 @@ def write_members(record: object) -> dict[str, Any]:
     return written
 
 
-def read_given(record: type[_Record], members: Fields) -> _Record:
+def read_given[Record](record: type[Record], members: Fields) -> Record:
     """Makes a record whose members all have defaults. Other members of the JSON object remain unread."""
     return record(**{key: kind.read(members, name) for key, _, name, kind in _members(record) if name in members})
 

@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import MISSING
 from functools import cache
 from inspect import get_annotations
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 from keyquorum_core.encoding.names import MAX_INTEGER, check
 from keyquorum_core.encoding.strict_json import Fields
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
         def __truediv__(self, name: str, /) -> object: ...
 
 
-_Table = TypeVar("_Table")
 Reader: TypeAlias = Callable[[Fields, str], Any]
 """Takes the setting with this name from a table, and checks it. Raises :class:`MalformedError`."""
 
@@ -288,7 +287,9 @@ def take_values(declaration: type, fields: Fields, base: Folder | None = None) -
     return values
 
 
-def read_table(declaration: type[_Table], fields: Fields, base: Folder | None = None, /, **others: object) -> _Table:
+def read_table[Table](
+    declaration: type[Table], fields: Fields, base: Folder | None = None, /, **others: object
+) -> Table:
     """Reads a table that has no other fields than these settings. Raises :class:`MalformedError`.
 
     ``others`` are the constructor's arguments that are not settings.

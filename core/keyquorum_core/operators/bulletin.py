@@ -15,7 +15,7 @@ import hashlib
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any, Final, Generic, TypeVar
+from typing import Annotated, Any, Final
 
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_multi, peek_payload, peek_type, sign_many
 from keyquorum_core.encoding import jcs, record_fields
@@ -46,8 +46,6 @@ _BODY: Final = when_read(record_fields.FieldKind("object", lambda value: isinsta
 _CANONICAL: Final = set[str]()
 """The digests of the last payloads that passed every check of the parser. A node parses each change several times."""
 _MAX_CANONICAL: Final = 1024
-
-T = TypeVar("T", covariant=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +142,7 @@ class Bulletin:
 
 
 @dataclass(frozen=True, slots=True)
-class BulletinKind(Generic[T]):
+class BulletinKind[T]:
     """A kind of bulletin: its name, the reader for its body, and the rule for newer versions. The reader raises
     :class:`MalformedError`."""
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from keyquorum_core.ceremony.make import Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, open_plan
@@ -36,9 +36,6 @@ from keyquorum_custodian.offload import on_the_spot
 class _Statement(Protocol):
     @property
     def custodian(self) -> str: ...
-
-
-S = TypeVar("S", bound=_Statement)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,7 +142,7 @@ class CeremonyContext(CeremonyFacts):
             envelope, payload_type, self.roster.custodian(custodian).identity, f"the {what} of {custodian}"
         )
 
-    def open_said(self, envelope: bytes, payload_type: str, parse: Callable[[bytes], S], what: str) -> S:
+    def open_said[S: _Statement](self, envelope: bytes, payload_type: str, parse: Callable[[bytes], S], what: str) -> S:
         """Parse a statement that names its own custodian, and check the signature with that custodian's key in the
         roster in force."""
         unverified = Unverified(envelope, payload_type, what)

@@ -16,7 +16,6 @@ import hashlib
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from keyquorum_core.ceremony import make
 from keyquorum_core.ceremony.checks import check_commitments, check_present, check_seeds
@@ -49,8 +48,6 @@ from keyquorum_custodian.keys.seeds import load
 from keyquorum_custodian.trust.data_notices import require_no_slots
 
 _MAX_SHARED = 64 << 20
-
-S = TypeVar("S", bound=CeremonyStatement)
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,7 +330,7 @@ class MakeParticipant:
 
     # -- helpers of the steps --------------------------------------------------------------------------------------
 
-    def _open(self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
+    def _open[S: CeremonyStatement](self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
         return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)
 
     def _say(self, payload_type: str, statement: CeremonyStatement) -> bytes:

@@ -12,7 +12,6 @@ import hashlib
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
@@ -35,9 +34,6 @@ from keyquorum_custodian.decide.records import CeremonyRecordRow
 from keyquorum_custodian.decide.release.policy import Policies
 from keyquorum_custodian.offload import at_once, on_the_spot
 from keyquorum_custodian.trust.approvals import AdminApprovals
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +85,7 @@ class Steps:
         changes = seat.changes
         permit = permit_step(seat, plan)
 
-        async def work(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        async def work[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
             before = changes.history, changes.committed_size
             result = await seat.work(function, *args, **kwargs)
             # The view could have become too old. This comes first, because it can accept a new log.

@@ -16,15 +16,13 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind, check_cluster_id
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.times import between, moment
-
-T = TypeVar("T", covariant=True)
 
 
 class DocumentSource(Enum):
@@ -45,7 +43,7 @@ class Operators:
 
 
 @dataclass(frozen=True, slots=True)
-class Accepted(Generic[T]):
+class Accepted[T]:
     """A version of a document. ``value`` is its parsed body."""
 
     kind: str

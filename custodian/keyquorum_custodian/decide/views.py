@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import product
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, Protocol, cast
 
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
@@ -35,7 +35,6 @@ from keyquorum_core.operators.bulletin import BulletinKind
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.decide.documents import Accepted, Versions
 
-T = TypeVar("T")
 _NO_DOCUMENTS: Final[Mapping[str, tuple[Versions, Accepted[Any] | None]]] = {}
 
 
@@ -122,7 +121,7 @@ class View:
     def entry(self, topic: Topic) -> InForce | None:
         return self.before(topic, self.size)
 
-    def value(self, topic: Topic[T]) -> T:
+    def value[T](self, topic: Topic[T]) -> T:
         return topic.read(self.entry(topic))
 
     def has(self, topic: Topic) -> bool:
@@ -148,7 +147,7 @@ class View:
     def is_committed(self, entry: InForce) -> bool:
         return 0 < entry.index < self.log.stated_size
 
-    def document(self, kind: BulletinKind[T]) -> Accepted[T] | None:
+    def document[T](self, kind: BulletinKind[T]) -> Accepted[T] | None:
         """Return this view's version of a document, or None if there never was one.
 
         Raises the errors of :meth:`Versions.in_force`.
@@ -159,7 +158,7 @@ class View:
         versions.require_unended(self.now)
         return waiting
 
-    def required(self, kind: BulletinKind[T]) -> Accepted[T]:
+    def required[T](self, kind: BulletinKind[T]) -> Accepted[T]:
         """Like :meth:`document`, but raise ``NOT_FOUND`` if there never was one."""
         document = self.document(kind)
         if document is None:
@@ -170,7 +169,7 @@ class View:
         """Return whether this view has the accepted version of the document."""
         return self.documents[kind.name][1] is None
 
-    def last(self, kind: BulletinKind[T]) -> Accepted[T] | None:
+    def last[T](self, kind: BulletinKind[T]) -> Accepted[T] | None:
         """Like :meth:`document`, but the version need not be valid now. Use it to restrict, or to judge the past."""
         versions, waiting = self.documents[kind.name]
         return cast("Accepted[T] | None", waiting or versions.last)
@@ -182,7 +181,7 @@ class Views:
 
     all: tuple[View, ...]
 
-    def require(self, check: Callable[[View], T], *, right: str = "") -> T:
+    def require[T](self, check: Callable[[View], T], *, right: str = "") -> T:
         """Run a check in every view, and return its first result.
 
         If only the committed state refuses a ``right``, such as "grant 1234", the error is ``LEDGER_UNWITNESSED``.
@@ -197,11 +196,11 @@ class Views:
                 raise
         return result
 
-    def each(self, ask: Callable[[View], T]) -> list[T]:
+    def each[T](self, ask: Callable[[View], T]) -> list[T]:
         """Return the answer in every view. Use it for facts that restrict if one view has them."""
         return [ask(view) for view in self.all]
 
-    def versions(self, kind: BulletinKind[T]) -> list[Accepted[T]]:
+    def versions[T](self, kind: BulletinKind[T]) -> list[Accepted[T]]:
         """Return the distinct versions of a required document, the accepted one first."""
         return list({document.digest: document for document in self.each(lambda view: view.required(kind))}.values())
 

@@ -18,6 +18,7 @@ import contextlib
 import os
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -303,8 +304,9 @@ class Vault:
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    with storage(path):
+    with storage(path), ExitStack() as on_failure:
         db = sqlite3.connect(path, timeout=0.5, isolation_level=None, cached_statements=64)
+        on_failure.callback(db.close)
         # With exclusive locking no second process can open the file, and the WAL index is in this process's memory.
         for pragma in (
             "locking_mode=EXCLUSIVE",
@@ -316,6 +318,7 @@ def connect(path: Path) -> sqlite3.Connection:
             "cache_size=-2000",
         ):
             db.execute(f"PRAGMA {pragma}")
+        on_failure.pop_all()
     return db
 
 

@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
@@ -45,7 +45,6 @@ from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 
 BULLETIN_KINDS: tuple[BulletinKind[object], ...] = (REFERENCE_VALUES, INVENTORY)
-T = TypeVar("T", covariant=True)
 _SOON = 14 * 86400
 _LARGE = 128 << 10
 """From this size in bytes on, a file is left to :meth:`Bulletins.refresh`. Smaller ones take a few milliseconds."""
@@ -125,11 +124,11 @@ class Bulletins:
         """As :meth:`versions_of`, without a look at the file."""
         return self._slots[kind.name].versions
 
-    def find(self, kind: BulletinKind[T]) -> Accepted[T] | None:
+    def find[T](self, kind: BulletinKind[T]) -> Accepted[T] | None:
         """The accepted document, or None if there never was one. Raises as :meth:`Versions.in_force`."""
         return self.versions_of(kind).in_force(self.now())
 
-    def get(self, kind: BulletinKind[T]) -> Accepted[T]:
+    def get[T](self, kind: BulletinKind[T]) -> Accepted[T]:
         """Like :meth:`find`, but raises :class:`StateError` (``NOT_FOUND``) if there never was one."""
         found = self.find(kind)
         if found is None:
@@ -151,12 +150,12 @@ class Bulletins:
         """Whether this custodian's admin has installed that document, under a roster with a cluster id."""
         return self.known(kind).is_pinned
 
-    def accepted(self, kind: BulletinKind[T]) -> Accepted[T] | None:
+    def accepted[T](self, kind: BulletinKind[T]) -> Accepted[T] | None:
         """The last accepted document of ``kind``, even if it has expired. Use it for display only, not for
         decisions."""
         return self.known(kind).accepted
 
-    def last(self, kind: BulletinKind[T]) -> T | None:
+    def last[T](self, kind: BulletinKind[T]) -> T | None:
         """The parsed body of the last accepted document of ``kind``, even if it is no longer in force. Use it to
         compare with the next one."""
         last = self.known(kind).last
@@ -183,7 +182,7 @@ class Bulletins:
 
     # -- accepting -------------------------------------------------------------------------------------------------
 
-    async def take(
+    async def take[T](
         self,
         kind: BulletinKind[T],
         envelope: bytes,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -21,8 +21,6 @@ Ek = Annotated[str, typer.Option(help="Type of the TPM's endorsement key: rsa204
 Out = Annotated[Path | None, typer.Option(help="Write to this file instead of standard output.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts. This includes errors.")]
 _MAX_FILE = 128 << 10
-
-Value = TypeVar("Value")
 
 
 def create_ak(
@@ -113,7 +111,7 @@ def google_ak(
             print(json.dumps({"certificate": pem}))
 
 
-def _chosen(table: Mapping[str, Value], name: str, option: str) -> Value:
+def _chosen[Value](table: Mapping[str, Value], name: str, option: str) -> Value:
     if name not in table:
         raise typer.BadParameter(f"{name!r} is not one of {', '.join(table)}", param_hint=option)
     return table[name]

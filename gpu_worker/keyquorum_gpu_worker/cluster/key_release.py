@@ -41,7 +41,7 @@ _RELEASE_SECONDS = 60.0
 _SUSPECT_SECONDS = 1.0  # how long a worker that has the key waits for an answer that may convict a liar
 _RANKS_SECONDS = 10.0  # the same for a rank's first release. The coordinator waits as long for a custodian
 _MAX_STATEMENTS = 256
-_Events = AsyncGenerator[UnverifiedValue[pb.AnswerEvent], None]
+_Events = AsyncGenerator[UnverifiedValue[pb.AnswerEvent]]
 _MAY_RETURN = MAY_PASS | {Reason.SEALED, Reason.RESTORED, "no answer"}
 _SIGNED_BUT_WRONG = frozenset({Reason.STALE, Reason.UNKNOWN_CUSTODIAN})
 

@@ -13,7 +13,7 @@ import queue
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 import grpc.aio
 
@@ -27,8 +27,6 @@ from keyquorum_runtime.rpc.unverified import hint
 CHUNK_BYTES = 1 << 20
 _STALL_SECONDS = 600.0
 _QUEUED_CHUNKS = 4
-
-Read = TypeVar("Read")
 
 
 def patient(until: float) -> Backoff:
@@ -75,7 +73,7 @@ class ChunkSource:
         return out
 
 
-async def download_through(
+async def download_through[Read](
     link: CoordinatorLink,
     job_id: str,
     kind: str,

@@ -7,7 +7,7 @@ import io
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.streams import ByteSource
@@ -19,7 +19,6 @@ from keyquorum_gpu_worker.data.block_cache import BlockCache
 from keyquorum_runtime.blocks.transfer import CONNECTIONS, BlockTransfer
 from keyquorum_runtime.caller.transfer import Waits
 
-T = TypeVar("T")
 _cache_in = cache(BlockCache)
 
 
@@ -28,7 +27,7 @@ def cache_of(config: WorkerConfig) -> BlockCache:
     return _cache_in(config.cache, config.cache_mib << 20)
 
 
-async def read_body(
+async def read_body[T](
     link: CoordinatorLink,
     config: WorkerConfig,
     job_id: str,

@@ -5,13 +5,11 @@ from __future__ import annotations
 import subprocess
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from keyquorum_core.errors import Reason, UnavailableError
 
 BUSYBOX = "/usr/sbin/busybox"
 _PATIENCE = 30
-_T = TypeVar("_T")
 
 
 def run(*command: str, failure: str, next_step: str, secret_input: str = "") -> str:
@@ -24,7 +22,7 @@ def run(*command: str, failure: str, next_step: str, secret_input: str = "") -> 
     return done.stdout
 
 
-def wait_for(look: Callable[[], list[_T]]) -> list[_T]:
+def wait_for[T](look: Callable[[], list[T]]) -> list[T]:
     """What ``look`` finds, or nothing after half a minute. Drivers find their devices in the background."""
     deadline = time.monotonic() + _PATIENCE
     while not (found := look()) and time.monotonic() < deadline:

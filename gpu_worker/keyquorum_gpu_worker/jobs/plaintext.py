@@ -250,7 +250,7 @@ def seal_output(
     hashing = _Hashing(sink)
     with EncryptingWriter(key, hashing, associated_data) as writer:
         digests = write_bundle(
-            [(name, size, lambda path=path: _open_plain(path)) for name, (path, size, _) in files.items()],  # type: ignore[misc]
+            [(name, size, lambda path=path: _open_plain(path)) for name, (path, size, _) in files.items()],
             writer,
             executable=[name for name, (_, _, executable) in files.items() if executable],
             limits=limits,

@@ -1,4 +1,4 @@
-"""Bindings (ctypes) for the kernel calls that confine a job and that Python 3.11 does not offer.
+"""Bindings (ctypes) for the kernel calls that confine a job and that Python does not offer.
 
 Constants are from ``linux/prctl.h``, ``linux/sched.h``, ``linux/mount.h`` and ``linux/landlock.h``. Every function
 raises :class:`OSError` with the kernel's errno. Calls without a wrapper in the C library use their number, which is the

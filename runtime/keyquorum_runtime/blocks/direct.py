@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, ParamSpec, Self, TypeVar
+from typing import Final, Self
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.signed_urls import Pieces, StoreConnection
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 BLOCK_SECONDS: Final = 900.0
 DETOUR_SECONDS: Final = 60.0
@@ -40,7 +37,7 @@ class Direct:
         """Memory for one block, with old content."""
         return self._buffers.take()
 
-    async def in_thread(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def in_thread[**P, T](self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.wrap_future(self._threads.submit(work, *args, **kwargs))
 
     async def exchange(self, url: str, path: str, size: int, data: Pieces | None = None) -> bytes | memoryview:
@@ -49,11 +46,11 @@ class Direct:
         Raises :class:`UnavailableError` (``STORAGE``)."""
         return await self._connected(lambda connection: connection.exchange(url, path, size, data))
 
-    async def read_through(self, url: str, path: str, size: int, use: Callable[[Iterator[memoryview]], T]) -> T:
+    async def read_through[T](self, url: str, path: str, size: int, use: Callable[[Iterator[memoryview]], T]) -> T:
         """As :meth:`StoreConnection.read_through`, in a thread."""
         return await self._connected(lambda connection: connection.read_through(url, path, size, use))
 
-    async def _connected(self, work: Callable[[StoreConnection], T]) -> T:
+    async def _connected[T](self, work: Callable[[StoreConnection], T]) -> T:
         connection = self._idle.pop() if self._idle else StoreConnection(self._buffers)
         running = self._threads.submit(work, connection)
         try:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, block_hasher, body_digest
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-
-T = TypeVar("T")
 
 MAX_BODY: Final = BLOCK_BYTES // 32 * BLOCK_BYTES
 """2 TiB: the list of the blocks' digests must fit into one block."""
@@ -55,7 +53,7 @@ class BlockLayout:
             return bytes.fromhex(body_digest([bytes(data)], self.block_hash))
         return block_digest(data, self.block_hash)
 
-    def verified(
+    def verified[T](
         self, digest: bytes, use: Callable[[Iterator[memoryview]], T], segments: Iterable[memoryview]
     ) -> tuple[T] | None:
         """What ``use`` makes of the segments of a block of the body. None unless they have this digest.

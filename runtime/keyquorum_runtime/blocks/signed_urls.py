@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 from keyquorum_core.datasets.body import BLOCK_BYTES
@@ -35,7 +35,6 @@ _REFUSALS: Final = ("HTTP status 400", "BrokenPipeError", "ConnectionResetError"
 """How S3 refuses a write without a checksum. It can hang up before the whole body is sent."""
 _tls = cache(trusting)
 
-T = TypeVar("T")
 Pieces = bytes | Sequence[bytes | memoryview]
 
 
@@ -73,7 +72,7 @@ class StoreConnection:
         self._sends_md5 = True
         return self._insist(exchange)
 
-    def read_through(self, url: str, path: str, size: int, use: Callable[[Iterator[memoryview]], T]) -> T:
+    def read_through[T](self, url: str, path: str, size: int, use: Callable[[Iterator[memoryview]], T]) -> T:
         """Like reading with :meth:`exchange`, but ``use`` gets the object in segments while it arrives.
 
         They all lie in the same memory, which so stays in the processor's cache. ``use`` may be called twice."""
@@ -87,7 +86,7 @@ class StoreConnection:
 
         return self._insist(partial(self._exchange, url, path, size, None, lambda *answer: use(segments(*answer))))
 
-    def _insist(self, exchange: Callable[[], T]) -> T:
+    def _insist[T](self, exchange: Callable[[], T]) -> T:
         try:
             if self._http is not None:
                 with suppress(ConnectionError, ssl.SSLEOFError):  # stores close idle connections
@@ -98,7 +97,7 @@ class StoreConnection:
             self.close()
             raise _failed(type(error).__name__) from None
 
-    def _exchange(
+    def _exchange[T](
         self, url: str, path: str, size: int, data: Pieces | None, read: Callable[[socket.socket, HTTPResponse], T]
     ) -> T:
         parts = urlsplit(url)

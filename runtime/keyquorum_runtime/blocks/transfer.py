@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import grpc.aio
 
@@ -30,8 +30,7 @@ from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.sending import answer_to
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, hint, ignored, to_verify
 
-T = TypeVar("T")
-_Exchange = Callable[[str, str, int], Awaitable[T]]
+type _Exchange[T] = Callable[[str, str, int], Awaitable[T]]
 """Moves a block. It gets the URL, the object's path and its size."""
 
 CONNECTIONS: Final = 8
@@ -137,7 +136,7 @@ class BlockTransfer(Direct):
 
         return await self._read(index, digest, fetch, verified)
 
-    async def read_with(self, index: int, digest: bytes, use: Callable[[Iterator[memoryview]], T]) -> T:
+    async def read_with[T](self, index: int, digest: bytes, use: Callable[[Iterator[memoryview]], T]) -> T:
         """Like :meth:`read` for a block of the body, but returns what ``use`` makes of it while it arrives.
 
         ``use`` is called in a thread, for each attempt, as by :meth:`BlockLayout.verified`."""
@@ -145,7 +144,7 @@ class BlockTransfer(Direct):
         fetch = partial(self.read_through, use=verified)
         return await self._read(index, digest, fetch, lambda data: verified(segments_of(data)))
 
-    async def _read(
+    async def _read[T](
         self, index: int, digest: bytes, fetch: _Exchange[tuple[T] | None], verified: Callable[[bytes], tuple[T] | None]
     ) -> T:
         block = self._block(index, digest)
@@ -173,7 +172,7 @@ class BlockTransfer(Direct):
         located: pb.LocateBlockResponse = await self._stub.Locate(request, timeout=60)
         return hint(as_unverified(located))
 
-    async def _insist(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _insist[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         async def typed() -> T:
             try:
                 return await attempt()
@@ -198,7 +197,7 @@ class BlockTransfer(Direct):
             call.cancel()
         return as_unverified(b"".join(pieces))
 
-    async def _direct(self, block: pb.BlockName, exchange: _Exchange[T], *, write: bool = False) -> T | None:
+    async def _direct[T](self, block: pb.BlockName, exchange: _Exchange[T], *, write: bool = False) -> T | None:
         """The store's answer, or None if the block has to go through the coordinator."""
         if time.monotonic() < self._direct_from:
             return None

@@ -90,7 +90,7 @@ async def write_blocks(
 
 async def read_blocks(
     connection: CoordinatorConnection, job_id: str, kind: str, offset: int, size: int
-) -> AsyncGenerator[bytes | memoryview, None]:
+) -> AsyncGenerator[bytes | memoryview]:
     """The artifact's bytes from ``offset`` to ``size``, NOT VERIFIED. Use it with :func:`contextlib.aclosing`."""
     running = deque[asyncio.Task[bytes | memoryview]]()
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable
-from typing import TypeVar
 
 import grpc
 import grpc.aio
@@ -18,9 +17,6 @@ from keyquorum_runtime.rpc.errors import from_rpc_error, sent_status
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified
 from keyquorum_runtime.tls.caller_tls import CallerTls
-
-Request = TypeVar("Request")
-Response = TypeVar("Response")
 
 
 class CoordinatorConnection(ABC):
@@ -89,7 +85,7 @@ class CoordinatorConnection(ABC):
         if not (self.transient(error) and await backoff.wait(meant.retry_after)):
             raise meant from None
 
-    async def once(
+    async def once[Request, Response](
         self, method: grpc.aio.UnaryUnaryMultiCallable[Request, Response], request: Request, *, timeout: float = 30.0
     ) -> UnverifiedValue[Response]:
         """Make a call that is not repeated. Raises a typed error."""
@@ -101,7 +97,7 @@ class CoordinatorConnection(ABC):
         self.reached()
         return as_unverified(response)
 
-    async def unary(
+    async def unary[Request, Response](
         self,
         method: grpc.aio.UnaryUnaryMultiCallable[Request, Response],
         request: Request,
@@ -124,13 +120,13 @@ class CoordinatorConnection(ABC):
                 self.reached()
                 return as_unverified(response)
 
-    async def stream(
+    async def stream[Request, Response](
         self,
         method: grpc.aio.UnaryStreamMultiCallable[Request, Response],
         request: Request,
         *,
         timeout: float | None = None,
-    ) -> AsyncGenerator[UnverifiedValue[Response], None]:
+    ) -> AsyncGenerator[UnverifiedValue[Response]]:
         """Yield the responses of one call, which is not repeated. Raises :class:`grpc.aio.AioRpcError`, so that the
         caller can continue where the stream broke.
 

@@ -15,7 +15,7 @@ import hmac
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Final, Protocol, TypeVar, cast
+from typing import Final, Protocol, cast
 
 import grpc
 import grpc.aio
@@ -36,7 +36,6 @@ from keyquorum_runtime.rpc.unverified import UnverifiedValue, as_unverified, hin
 _PIECE_BYTES: Final = 1 << 20
 _AHEAD: Final = 4  # pieces that are prepared while earlier ones are sent
 
-Value = TypeVar("Value")
 Waits = Callable[[KeyquorumError], None]
 """Called with the reason, each time before a transfer waits and is tried again."""
 
@@ -205,7 +204,7 @@ class ArtifactTransfer:
         """Note that a message was transferred."""
         self._last = asyncio.get_running_loop().time()
 
-    async def _watch(self, call: Awaitable[Value]) -> Value:
+    async def _watch[Value](self, call: Awaitable[Value]) -> Value:
         """Wait for the call's result. If it stalls, cancel it and raise :class:`UnavailableError` (``TIMEOUT``)."""
         self._moved()
         pending = asyncio.ensure_future(call)
@@ -235,7 +234,7 @@ async def _pieces(source: Pieces, kind: str, offset: int) -> AsyncIterator[bytes
         yield bytes(data)
 
 
-async def _read(read: Callable[[Pieces, str, int], Value], source: Pieces, kind: str, offset: int) -> Value:
+async def _read[Value](read: Callable[[Pieces, str, int], Value], source: Pieces, kind: str, offset: int) -> Value:
     try:
         return await asyncio.to_thread(read, source, kind, offset)
     except KeyquorumError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.quorum import Quorum
@@ -20,7 +20,6 @@ from keyquorum_runtime.readiness.verdicts import Prospect
 State = Literal["healthy", "degraded", "failing"]
 CLUSTER_STATES: Final[tuple[State, ...]] = ("healthy", "degraded", "failing")
 
-_K = TypeVar("_K", bound=Hashable)
 _STORED: Final = ("data", "grant", "service")
 _SOON: Final = 14 * 86400
 _NAMED: Final = 3
@@ -253,9 +252,9 @@ def _stopped(prospects: Sequence[Prospect]) -> Iterator[Finding]:
         )
 
 
-def _groups(prospects: Iterable[Prospect], key: Callable[[Prospect], _K]) -> list[tuple[_K, list[Prospect]]]:
+def _groups[K: Hashable](prospects: Iterable[Prospect], key: Callable[[Prospect], K]) -> list[tuple[K, list[Prospect]]]:
     """The first groups. A long status would hide the worst, so failures come first."""
-    groups: dict[_K, list[Prospect]] = {}
+    groups: dict[K, list[Prospect]] = {}
     for prospect in sorted(prospects, key=lambda use: (use.state == "ended", use.kind == "classification")):
         groups.setdefault(key(prospect), []).append(prospect)
     return list(groups.items())[:_GROUPS]

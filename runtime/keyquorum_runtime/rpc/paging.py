@@ -7,17 +7,15 @@ has. Callers of earlier releases ignore ``more``, and get what fits into the fir
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
 
 PAGE_BYTES: Final = 16 << 20
 """About the largest size of a page. Callers accept messages of 64 MiB, and no item comes near the difference."""
 
-M = TypeVar("M", bound=Message)
 
-
-def fill_page(messages: Iterable[M], most: int = 1 << 30) -> tuple[list[M], bool]:
+def fill_page[M: Message](messages: Iterable[M], most: int = 1 << 30) -> tuple[list[M], bool]:
     """The first messages, at least one and at most ``most``, that fit on a page, and whether there are more.
 
     At most one message more than the page has is taken from the iterable."""

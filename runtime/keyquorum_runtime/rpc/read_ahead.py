@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class _Ahead(AsyncIterator[T], Generic[T]):
+class _Ahead[T](AsyncIterator[T]):
     def __init__(self, most: int) -> None:
         self._ready: asyncio.Queue[tuple[T] | Exception] = asyncio.Queue(most)
 
@@ -31,7 +28,7 @@ class _Ahead(AsyncIterator[T], Generic[T]):
 
 
 @asynccontextmanager
-async def ahead(items: AsyncIterable[T], most: int) -> AsyncIterator[AsyncIterator[T]]:
+async def ahead[T](items: AsyncIterable[T], most: int) -> AsyncIterator[AsyncIterator[T]]:
     """The same items and errors in the same order. Until the block ends, a task keeps up to ``most`` of them ready."""
     reader = _Ahead[T](most)
     task = asyncio.create_task(reader.fill(items))

@@ -12,13 +12,11 @@ import math
 import random
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-
-T = TypeVar("T")
 
 # Without our ErrorInfo, these codes mean that the connection failed. gRPC uses INTERNAL if a stream breaks while it
 # writes, and CANCELLED or UNKNOWN if the server shuts down.
@@ -83,7 +81,9 @@ class Backoff:
         return max(self._deadline, self._until or 0.0)
 
 
-async def insist(attempt: Callable[[], Awaitable[T]], backoff: Backoff, waits: Callable[[KeyquorumError], None]) -> T:
+async def insist[T](
+    attempt: Callable[[], Awaitable[T]], backoff: Backoff, waits: Callable[[KeyquorumError], None]
+) -> T:
     """Repeat ``attempt`` while its error is temporary and ``backoff`` allows it. ``waits`` gets each of these
     errors."""
     while True:

@@ -9,15 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 import grpc.aio
 
-T = TypeVar("T")
 
-
-async def answer_to(call: grpc.aio.StreamUnaryCall[Any, T], write: Callable[[], Awaitable[None]] | None = None) -> T:
+async def answer_to[T](call: grpc.aio.StreamUnaryCall[Any, T], write: Callable[[], Awaitable[None]] | None = None) -> T:
     """The answer to a call that was just begun. ``write`` sends its messages, unless the call has an iterator.
 
     Raises :class:`grpc.aio.AioRpcError` with the server's status, and the errors of ``write``.
@@ -43,7 +41,7 @@ async def answer_to(call: grpc.aio.StreamUnaryCall[Any, T], write: Callable[[], 
         call.cancel()
 
 
-def _at_once(asking: Coroutine[Any, Any, T]) -> T | None:
+def _at_once[T](asking: Coroutine[Any, Any, T]) -> T | None:
     """The result, if it needs no waiting. One turn of the event loop later, it may have been replaced."""
     try:
         asking.send(None)

@@ -10,53 +10,49 @@ Only the type checker sees the type. A running program has the plain value.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable
-from typing import Generic, NoReturn, TypeVar, cast, final
-
-T = TypeVar("T")
-U = TypeVar("U")
-T_co = TypeVar("T_co", covariant=True)
+from typing import NoReturn, cast, final
 
 
 @final
-class UnverifiedValue(Generic[T_co]):
+class UnverifiedValue[T]:
     """A value that the coordinator chose. No object has this class."""
 
-    def __await__(self) -> Generator[None, None, UnverifiedValue[T_co]]:
+    def __await__(self) -> Generator[None, None, UnverifiedValue[T]]:
         """Makes mypy refuse a statement that drops the value (``unused-awaitable``)."""
         raise NotImplementedError
 
     def __init__(self, never: NoReturn) -> None: ...
 
 
-def as_unverified(value: T) -> UnverifiedValue[T]:
+def as_unverified[T](value: T) -> UnverifiedValue[T]:
     """Mark an answer of the coordinator."""
     return cast("UnverifiedValue[T]", value)
 
 
-def part(claimed: UnverifiedValue[T], pick: Callable[[T], U]) -> UnverifiedValue[U]:
+def part[T, U](claimed: UnverifiedValue[T], pick: Callable[[T], U]) -> UnverifiedValue[U]:
     """A member of a claim, which is a claim too."""
     return as_unverified(pick(cast("T", claimed)))
 
 
-def parts(claimed: UnverifiedValue[T], pick: Callable[[T], Iterable[U]]) -> list[UnverifiedValue[U]]:
+def parts[T, U](claimed: UnverifiedValue[T], pick: Callable[[T], Iterable[U]]) -> list[UnverifiedValue[U]]:
     """The elements of a list in a claim."""
     return [as_unverified(each) for each in pick(cast("T", claimed))]
 
 
-def to_verify(claimed: UnverifiedValue[T]) -> T:
+def to_verify[T](claimed: UnverifiedValue[T]) -> T:
     """The value, for a function that checks its signatures or its digest before anything depends on it."""
     return cast("T", claimed)
 
 
-def shown(claimed: UnverifiedValue[T]) -> T:
+def shown[T](claimed: UnverifiedValue[T]) -> T:
     """The value, for people to read as the coordinator's word: lists, states and progress."""
     return cast("T", claimed)
 
 
-def hint(claimed: UnverifiedValue[T]) -> T:
+def hint[T](claimed: UnverifiedValue[T]) -> T:
     """The value, to choose the next request: a page, an offset, whether to wait. A lie can only stop the work."""
     return cast("T", claimed)
 
 
-def ignored(claimed: UnverifiedValue[T]) -> None:
+def ignored[T](claimed: UnverifiedValue[T]) -> None:
     """Drop an answer. Either custodians confirm the call later, or it changes only what the coordinator stores."""

@@ -7,9 +7,7 @@ import signal
 import sys
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 _OPTIONAL: Final = ("colorama", "rich", "grpc_tools")
 """structlog and grpc import these if they can. Services do not use them."""
@@ -32,7 +30,7 @@ def loading() -> Iterator[None]:
             del sys.modules[name]
 
 
-def run_service(main: Coroutine[Any, Any, T]) -> T:
+def run_service[T](main: Coroutine[Any, Any, T]) -> T:
     """As :func:`asyncio.run`, for a coroutine that handles signals. Call this in the main thread."""
     import asyncio
 

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVarTuple
 
 from keyquorum_core.errors import failure
 from keyquorum_runtime.system.logs import logger
 
-Ts = TypeVarTuple("Ts")
 _RESTART_SECONDS = 1.0
 
 _log = logger()
 
 
-async def keep_running(loop: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
+async def keep_running[*Ts](loop: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
     """Run a loop until it returns or is cancelled. After any exception, log it and start the loop again."""
     while True:
         try:

@@ -12,8 +12,6 @@ def trusting(pem: bytes | None = None) -> ssl.SSLContext:
     # With an empty text, Python would trust the system's authorities. Only comments can be other than ASCII.
     text = None if pem is None else pem.decode("ascii", "ignore") or "none"
     context = ssl.create_default_context(cadata=text)  # noqa: TID251
-    # Python 3.13 demands key identifiers and key usage. Many authorities of clusters, stores and proxies lack them.
+    # Python demands key identifiers and key usage, but many authorities of clusters, stores and proxies lack them.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # A trusted certificate need not be a root. Python assumes this only since 3.13.
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

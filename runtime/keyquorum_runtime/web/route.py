@@ -10,7 +10,6 @@ import base64
 import os
 import socket
 import ssl
-import traceback
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -87,7 +86,7 @@ class Route:
         first = self.proxy or self
         if self.scheme == "http":
             return HTTPConnection(first.host, first.port, timeout=seconds)
-        made = _TlsConnection(first.host, first.port, timeout=seconds, context=authorities or trusting())
+        made = HTTPSConnection(first.host, first.port, timeout=seconds, context=authorities or trusting())
         if self.proxy:
             made.set_tunnel(self.host, self.port, dict(self.proxy.headers))
         return made
@@ -95,7 +94,7 @@ class Route:
     def open_socket(self, seconds: float) -> socket.socket:
         """A connection to the server, without TLS yet. Raises :class:`OSError`."""
         first = self.proxy or self
-        made = _Connection(first.host, first.port, timeout=seconds)
+        made = HTTPConnection(first.host, first.port, timeout=seconds)
         if self.proxy:
             made.set_tunnel(self.host, self.port, {"Host": self.name, **self.proxy.headers})
         try:
@@ -104,20 +103,6 @@ class Route:
             made.close()
             raise error if isinstance(error, OSError) else ConnectionError("the proxy did not answer in HTTP") from None
         return cast("socket.socket", made.sock)
-
-
-class _Connection(HTTPConnection):
-    def connect(self) -> None:
-        try:
-            super().connect()
-        except Exception as error:
-            # Python 3.11.2 does not close a proxy's refusal, so the traceback would keep the socket open.
-            traceback.clear_frames(error.__traceback__)
-            raise
-
-
-class _TlsConnection(_Connection, HTTPSConnection):
-    pass
 
 
 def _proxy_for(parts: SplitResult, host: str, settings: Mapping[str, str]) -> Proxy | None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import json
+from dataclasses import replace
 from typing import Any
 
 import rfc8785
@@ -534,7 +535,7 @@ def key_request() -> None:
         vectors.append(vector | {"expect": expect} | more)
 
     parses("a key request", data, "ok", job_id=m.job_id(data), context=request.context().hex())
-    other = k.KeyRequest(**{each: getattr(request, each) for each in k.KeyRequest.__slots__} | {"purpose": "data"})
+    other = replace(request, purpose="data")
     parses("purpose data", other.payload(), "ok", job_id=m.job_id(other.payload()), context=other.context().hex())
     with_("of another owner's name", "ok", owner="bob")
     vectors[-1]["context"] = k.KeyRequest.parse(rfc8785.dumps({**tree, "owner": "bob"})).context().hex()

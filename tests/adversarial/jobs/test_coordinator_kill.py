@@ -11,7 +11,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -25,7 +25,6 @@ from tests.support.scenes.coordinator import Caller, Owner, Process, Worker, cla
 
 pytestmark = pytest.mark.slow
 
-T = TypeVar("T")
 BUNDLE = os.urandom(200_000)
 
 
@@ -52,7 +51,7 @@ class Scene:
         await self.hang_up()
         self.call_anew()
 
-    async def again(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def again[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Repeat while the coordinator is away, as every client does."""
         until = time.monotonic() + 15
         while True:
@@ -63,7 +62,7 @@ class Scene:
                     raise
                 await asyncio.sleep(0.05)
 
-    async def interrupted(self, call: Callable[[], Awaitable[T]], after: float) -> T:
+    async def interrupted[T](self, call: Callable[[], Awaitable[T]], after: float) -> T:
         """Make a call, kill the coordinator so many seconds into it, start it again, and repeat the call."""
         first = asyncio.ensure_future(call())
         await asyncio.sleep(after)

@@ -8,7 +8,6 @@ import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 import grpc.aio
 
@@ -22,7 +21,6 @@ ROOT = Path(__file__).parents[3]
 KILLED = -9
 NEVER = 99
 """More commits than any test makes."""
-T = TypeVar("T")
 
 
 def dying_command(*arguments: str) -> list[str]:
@@ -53,7 +51,7 @@ class MortalCustodian:
         assert line, log.read_text()[-2000:]
         return line
 
-    async def call(self, method: Callable[[grpc.aio.Channel], Awaitable[T]]) -> T:
+    async def call[T](self, method: Callable[[grpc.aio.Channel], Awaitable[T]]) -> T:
         """Make one call. Raises :class:`UnavailableError` if the custodian died during the call."""
         async with self._committee.channel(self.id, self.address) as channel:
             try:

@@ -23,12 +23,11 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from keyquorum_gpu_worker.jobs.network.settings import ADDRESS_VARIABLE
 from keyquorum_gpu_worker.sandbox import kernel
 
-T = TypeVar("T")
 _PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 _ALL_PROTOCOLS = 3
 _SO_RCVBUFFORCE = 33
@@ -54,7 +53,7 @@ def require() -> None:
         pytest.skip(lacking())
 
 
-def _in_new_thread(work: Callable[[], T]) -> T:
+def _in_new_thread[T](work: Callable[[], T]) -> T:
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(work).result()
 
@@ -76,7 +75,7 @@ class Namespace:
         """Move this thread, with the threads and processes that it starts later."""
         kernel.enter_namespace(self._descriptor, kernel.CLONE_NEWNET)
 
-    def call(self, work: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, work: Callable[..., T], *arguments: Any) -> T:
         return _in_new_thread(lambda: (self.enter(), work(*arguments))[1])
 
     def ip(self, *lines: str) -> None:

@@ -289,9 +289,9 @@ def test_ranges_and_choices_are_those_of_the_parser(files):
                     assert file.fits(document) == file.parses(document), document
             elif "enum" in member:
                 expected = file.refusal(file.changed(path, "x")).expected
-                for choice in member["enum"]:
-                    is_known = choice in expected if path[-1] in KINDS else file.parses(file.changed(path, choice))
-                    assert is_known, (path, choice)
+                for listed in member["enum"]:
+                    is_known = listed in expected if path[-1] in KINDS else file.parses(file.changed(path, listed))
+                    assert is_known, (path, listed)
             elif member["type"] == "integer" and path[-1] not in BOUNDED_BY_A_NEIGHBOUR:
                 assert file.parses(file.changed(path, LARGEST_INTEGER)), f"declare the range of {path}"
 

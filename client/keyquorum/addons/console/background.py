@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
 
 from keyquorum.cluster.progress import Progress, ProgressCallback
 from keyquorum.cluster.request_warnings import collecting_warnings
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 
-T = TypeVar("T")
 
-
-class BackgroundWork(Generic[T]):
+class BackgroundWork[T]:
     """Starts ``run``. When it is no longer :attr:`running`, it has a ``result`` or an ``error``."""
 
     def __init__(self, run: Callable[[ProgressCallback], Awaitable[T]]) -> None:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import FileResponse, PlainTextResponse, Response
@@ -42,7 +42,6 @@ _PERIODS: Final = {
 _ENTRIES: Final = 100
 _PATIENCE: Final = 2.0  # seconds: a small ledger is shown at once
 _FRESH: Final = 60.0
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +127,7 @@ class Reports:
     def _is_old(self) -> bool:
         return self._seen_at is not None and time.monotonic() - self._seen_at > _FRESH
 
-    async def _on_ledger(self, read: Callable[..., Awaitable[T]], progress: ProgressCallback) -> T:
+    async def _on_ledger[T](self, read: Callable[..., Awaitable[T]], progress: ProgressCallback) -> T:
         canaries = ["canary"]
         with suppress(KeyquorumError):  # the ledger can be read without the coordinator
             status = await (await self._caller.client()).status(patient=False)

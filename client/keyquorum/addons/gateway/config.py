@@ -158,7 +158,8 @@ def parse_config(data: bytes, what: str = "gateway.toml") -> GatewayConfig:
         _check_among(caller.keys, tuple(keys), f"{section.what} names a key that has no section in [keys]")
         _check_among(caller.actions, ACTIONS, f"{section.what} names an unknown action")
         callers[digest] = GatewayCaller(name, frozenset(caller.keys), frozenset(caller.actions), caller.until)
-    return GatewayConfig(**values | {"keys": keys, "callers": callers})
+    values.update(keys=keys, callers=callers)
+    return GatewayConfig(**values)
 
 
 def _key(name: str, section: Fields) -> GatewayKeySettings:

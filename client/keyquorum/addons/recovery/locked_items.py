@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
 
 from keyquorum.cluster.files.streams import writing
 from keyquorum_core.crypto.signing import Identity
@@ -14,9 +13,6 @@ from keyquorum_core.encoding.streams import write_all
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.recovery.combining import Keys
 from keyquorum_core.recovery.items import Item, SealedKey
-
-_Choice = TypeVar("_Choice")
-_Key = TypeVar("_Key")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +32,7 @@ class Locked:
     """The name that it would have, if another data set in the store had not taken that name."""
 
 
-def first_that_opens(choices: Sequence[_Choice], key_of: Callable[[_Choice], _Key]) -> _Key:
+def first_that_opens[Choice, Key](choices: Sequence[Choice], key_of: Callable[[Choice], Key]) -> Key:
     """For data that any of several keys opens. Raises the error of the last choice."""
     for choice in choices[:-1]:
         try:

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar, cast
+from typing import BinaryIO, Final, cast
 
 from keyquorum.addons.recovery.locked_items import Locked, remarks_on
 from keyquorum.cluster.files.placing import place
@@ -37,7 +37,6 @@ from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, RecordName, Row
 from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
 from keyquorum_runtime.disk.files import read_bytes
 
-_Value = TypeVar("_Value")
 _ARTIFACTS: Final = "artifacts"
 _PIECE: Final = 1 << 20
 _MAX_OBJECT: Final = 64 << 20
@@ -250,7 +249,7 @@ def _rows(record: StoreRecord, table: str, kind: str | None = None) -> list[Row]
     return rows
 
 
-def _column(row: Row, name: str, kind: type[_Value]) -> _Value:
+def _column[Value](row: Row, name: str, kind: type[Value]) -> Value:
     value = row.get(name)
     if not isinstance(value, kind):
         raise _damaged(f"it has no {name}")

@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib import import_module
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from keyquorum.admin.documents.lineage import NO_LINEAGE, Lineage
 from keyquorum.cluster.files.documents import load_document
@@ -27,7 +27,6 @@ from keyquorum_core.operators.bulletin import (
 )
 from keyquorum_core.revocations import Revocations, check_dates, require_revocable
 
-T = TypeVar("T")
 _VERSIONS_A_SECOND: Final = 1_000_000
 
 KINDS: Final[Mapping[str, tuple[str, str]]] = {
@@ -163,7 +162,7 @@ def renew(
     return made, merge([begun, sign_bulletin(made, signers)], made.kind, MAX_BULLETIN_ENVELOPE)
 
 
-def read_as(kind: BulletinKind[T], data: bytes, trusted: Trusted | None) -> T:
+def read_as[T](kind: BulletinKind[T], data: bytes, trusted: Trusted | None) -> T:
     """Read a file of this kind: a signed document, or only its body in YAML or JSON.
 
     With ``trusted``, the file must be a signed document, and its signatures are verified. Without it, nothing is

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from keyquorum.admin.documents.bulletins import KINDS
 from keyquorum.cluster.change_outcomes import RequiredOutcome, absence_outcome, newest_outcome, not_known
@@ -25,7 +25,6 @@ from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POL
 from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
 from keyquorum_core.operators.roster import Roster
 
-T = TypeVar("T")
 SLOTS: Final = {
     **{kind: Topic(kind) for kind in (*KINDS, MEMBERS) if kind != "policy"},
     CUSTODIANS_POLICY: Topic("policy"),
@@ -117,11 +116,11 @@ def _holds_members_back(statements: LedgerStatements, found: dict[str, Confirmat
     return any(HELD_BACK in found[digest].missing.values() for digest in newest & found.keys())
 
 
-def _ask(path: Path, question: Callable[[ClusterChanges], Awaitable[T]]) -> T:
+def _ask[T](path: Path, question: Callable[[ClusterChanges], Awaitable[T]]) -> T:
     return as_operator(path, lambda connection, profile: question(ClusterChanges(connection, profile)))
 
 
-def as_operator(path: Path, work: Callable[[ClientConnection, Profile], Awaitable[T]]) -> T:
+def as_operator[T](path: Path, work: Callable[[ClientConnection, Profile], Awaitable[T]]) -> T:
     """Runs in a thread of its own, because the caller's thread may have an event loop."""
 
     async def run() -> T:
@@ -137,7 +136,7 @@ def as_operator(path: Path, work: Callable[[ClientConnection, Profile], Awaitabl
         return thread.submit(_run, run()).result()
 
 
-def _run(work: Coroutine[None, None, T]) -> T:
+def _run[T](work: Coroutine[None, None, T]) -> T:
     """Like ``asyncio.run``, but the loop stays open for the next call. gRPC prints an error if a late event comes for
     a closed loop while another one runs."""
     idle = _idle_loops[os.getpid()]

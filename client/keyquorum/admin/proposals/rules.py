@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum.admin.proposals.holdings import Holding
 from keyquorum_core.attestation.inventory import INVENTORY, InventoryMachine
@@ -25,7 +25,6 @@ from keyquorum_core.policy.requests import Situation
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations
 
-T = TypeVar("T")
 _LISTS: Final = {"export": EXPORT, "sanctions": SANCTIONS}
 _READ_BY_POLICIES: Final = (CUSTODIANS_POLICY, EXPORT.name, SANCTIONS.name)
 SLOTS: Final = (ROSTER, MEMBERS, INVENTORY.name, REFERENCE_VALUES.name, REVOCATIONS.name, *_READ_BY_POLICIES)
@@ -143,7 +142,7 @@ class Rules:
         seats = (DecidingRole("custodian", each.id, each.jurisdiction) for each in self.roster.custodians)
         return [Situation(seat, QuorumFacts.of(self.quorum), self.now, lists) for seat in seats]
 
-    def _read(self, kind: BulletinKind[T], slot: str = "") -> T | None:
+    def _read[T](self, kind: BulletinKind[T], slot: str = "") -> T | None:
         document = self.documents.get(slot or kind.name)
         if document is not None and isinstance(document.content, Bulletin):
             with suppress(KeyquorumError):  # the inbox refuses to sign such a document

@@ -79,8 +79,9 @@ def _members(record: KeyRecord) -> dict[str, object]:
 
 
 def _record(members: dict[str, Any], quorum: Quorum) -> KeyRecord:
-    tuples = {name: tuple(members[name]) for name in _TUPLES}
-    return KeyRecord(**(members | tuples | {"policy": KeyPolicy(**members["policy"]), "quorum": quorum}))
+    converted: dict[str, Any] = {name: tuple(members[name]) for name in _TUPLES}
+    converted.update(policy=KeyPolicy(**members["policy"]), quorum=quorum)
+    return KeyRecord(**(members | converted))
 
 
 def _quorum(text: str) -> Quorum:

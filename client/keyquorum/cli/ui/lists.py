@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 import typer
-
-T = TypeVar("T")
 
 
 def words(values: Iterable[str] | None) -> list[str]:
@@ -15,7 +12,7 @@ def words(values: Iterable[str] | None) -> list[str]:
     return [word.strip() for value in values or () for word in value.split(",")]
 
 
-def by_name(pairs: Iterable[tuple[str, T]], option: str) -> dict[str, T]:
+def by_name[T](pairs: Iterable[tuple[str, T]], option: str) -> dict[str, T]:
     """The values of a repeated ``NAME=VALUE``. Raises :class:`typer.BadParameter` if a name has different values."""
     values: dict[str, T] = {}
     for name, value in pairs:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from keyquorum.cluster.progress import Progress, ProgressCallback
 from keyquorum_core.errors import Reason, UnavailableError
@@ -13,10 +13,8 @@ from keyquorum_core.errors import Reason, UnavailableError
 if TYPE_CHECKING:
     pass
 
-T = TypeVar("T")
 
-
-async def in_thread(work: Callable[[ProgressCallback], T], progress: ProgressCallback) -> T:
+async def in_thread[T](work: Callable[[ProgressCallback], T], progress: ProgressCallback) -> T:
     """Run ``work`` in a thread. If the caller is cancelled, the thread stops at its next progress report."""
     stopped = threading.Event()
 

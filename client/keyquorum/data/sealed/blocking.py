@@ -9,12 +9,11 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from keyquorum.cluster.session import Session
 from keyquorum_core.crypto.keywrap import LoadedKeys
 
-T = TypeVar("T")
 _BLOCKED_SECONDS: Final = 1.0
 
 
@@ -27,7 +26,7 @@ class BlockingCalls:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.current_thread()
 
-    def run(self, work: Callable[[Session], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, work: Callable[[Session], Coroutine[Any, Any, T]]) -> T:
         """Run ``work`` with the session, or with a new one if it is closed or its loop waits for the caller."""
         if self._session.connected and self._loop.is_running() and threading.current_thread() is not self._thread:
             free = threading.Event()

@@ -15,7 +15,7 @@ from keyquorum_core.errors import Reason, RefusedError
 _AHEAD: Final = 3
 
 
-def plain_blocks(key: bytes, source: ByteSource, about: DataSetDescription) -> Generator[memoryview, None, None]:
+def plain_blocks(key: bytes, source: ByteSource, about: DataSetDescription) -> Generator[memoryview]:
     """The plaintext of the body at the source's position. Each piece is valid until the next one is asked for.
 
     The last one comes only if the body has the digest in ``about``. Raises ``ARTIFACT``. Close the generator."""

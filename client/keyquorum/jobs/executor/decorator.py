@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from types import ModuleType
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 import cloudpickle
 
@@ -39,8 +39,6 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, printable
 from keyquorum_core.job.job_name import MAX_NAME
 from keyquorum_core.job.manifest import Resources
 
-P = ParamSpec("P")
-R = TypeVar("R")
 _SAMPLES = SampleWarning()
 
 
@@ -53,7 +51,7 @@ class _Settings:
     show_output: bool | None = None
 
 
-def job(
+def job[**P, R](
     *,
     client: Client | None = None,
     packages: Packages = (),
@@ -81,7 +79,7 @@ def job(
     return lambda function: JobFunction(function, settings)
 
 
-class JobFunction(RunsAsJob, Generic[P, R]):
+class JobFunction[**P, R](RunsAsJob):
     """A function that runs on a worker. ``local`` is the original function."""
 
     def __init__(self, function: Callable[P, R], settings: _Settings) -> None:

@@ -9,7 +9,7 @@ from concurrent.futures import Executor, Future
 from dataclasses import dataclass
 from functools import partial
 from types import ModuleType, TracebackType
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import wrong
@@ -25,8 +25,6 @@ from keyquorum.jobs.executor.project import Project
 from keyquorum.jobs.executor.snapshots import PickledCall, SentValue, ValueSnapshots, seeded_states
 from keyquorum_core.errors import MalformedError, Reason
 
-P = ParamSpec("P")
-T = TypeVar("T")
 _KEPT_SHARE: Final = 8
 """A job keeps recent large arguments in up to an eighth of its memory."""
 _MAX_KEPT_BYTES: Final = 1 << 30
@@ -78,7 +76,7 @@ class JobExecutor(Executor):
         contain the calls' output."""
         return self._group.jobs
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Queue a call with a copy of its arguments. This blocks while the queue is full.
 
         The future raises the function's exception. It raises :class:`UnavailableError` if the job dies during the call
@@ -90,7 +88,7 @@ class JobExecutor(Executor):
             return self._submit_each([(given.function, arguments, {}) for arguments in chunk], given.unchanged)
         return self._queue(self._pickled((fn, args, kwargs)), _kind_of(fn))
 
-    def map(
+    def map[T](
         self,
         fn: Callable[..., T],
         *iterables: Iterable[Any],
@@ -176,7 +174,7 @@ def _kind_of(function: Callable[..., Any]) -> object:
     return getattr(inner, "__code__", None) or getattr(inner, "__qualname__", type(inner))
 
 
-def _flattened(chunks: Iterator[list[T]]) -> Iterator[T]:
+def _flattened[T](chunks: Iterator[list[T]]) -> Iterator[T]:
     for chunk in chunks:
         chunk.reverse()
         while chunk:

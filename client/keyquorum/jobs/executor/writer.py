@@ -13,7 +13,6 @@ import copyreg
 import dataclasses
 import enum
 import fractions
-import functools
 import io
 import pathlib
 import pickle
@@ -60,8 +59,6 @@ def fill(instance: object, attributes: dict[str, object]) -> NoReturn:
 
 class CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, value: object) -> Any:
-        if isinstance(value, functools.cached_property):  # in Python 3.11, it has a lock
-            return functools.cached_property, (value.func,), {"attrname": value.attrname}
         if type(value) is types.CodeType:  # cloudpickle drops the file's name, which tracebacks need
             SENT_FILES.add(value.co_filename)
             make, arguments = self.dispatch_table[types.CodeType](value)

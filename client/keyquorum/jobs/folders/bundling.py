@@ -129,7 +129,7 @@ class EncryptedFolder:
         place, self._room = self._room[:size], self._room[size:]
         return place
 
-    def _encrypt(self) -> Generator[bool, None, None]:
+    def _encrypt(self) -> Generator[bool]:
         """Pauses after each piece of plaintext."""
         files, bound = {file.name: file for file in self._folder.files}, binding(self._job, self._kind)
 

@@ -171,7 +171,7 @@ class ApprovalMethods:
         vote = last.topic.read((await changes.read([last.topic])).statements.newest(last.topic))
         return last.request if vote.is_approved and self._session.clock() < last.not_after else ""
 
-    async def waiting(self, job_id: str, key_request: bytes, people: Sequence[str]) -> AsyncGenerator[bool, None]:
+    async def waiting(self, job_id: str, key_request: bytes, people: Sequence[str]) -> AsyncGenerator[bool]:
         """Ask for approvals of a refused job or key request, if the session has a reason. Yields after each new one.
 
         Ends when everyone has approved. Raises ``APPROVAL`` if time runs out, or the others have refused."""

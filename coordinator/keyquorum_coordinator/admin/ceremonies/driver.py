@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
@@ -57,7 +57,6 @@ _EPOCH_DIGITS = 16
 _CANCEL_TIMEOUT = 5.0
 _RETRIES = (0.5, 1.0, 2.0)  # seconds between attempts to reach a custodian
 
-M = TypeVar("M", bound=Message)
 Call = Callable[[CustodianLink], Awaitable[Message]]
 
 _log = logger()
@@ -597,7 +596,7 @@ async def attempts(link: CustodianLink, call: Call, patience: float) -> Message:
     raise AssertionError("the last attempt returns or raises")
 
 
-def parse(step: CeremonyStep, kind: type[M], answers: Mapping[str, bytes]) -> dict[str, M]:
+def parse[M: Message](step: CeremonyStep, kind: type[M], answers: Mapping[str, bytes]) -> dict[str, M]:
     """Parse stored answers."""
     out: dict[str, M] = {}
     for name, data in answers.items():

@@ -20,7 +20,7 @@ import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 import grpc.aio
 from google.protobuf.message import Message
@@ -63,9 +63,6 @@ LONG_STEP = 0.5
 _CEREMONY_ID: Final = re.compile("[0-9a-f]{32}")
 _FEW_SEEDS = 40
 _MAX_STATEMENT = 1 << 17
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,7 +240,7 @@ class MakeDriver(CeremonyDriver):
                 CeremonyStep.CONFIRM, pb.ConfirmResponse, await self._step(CeremonyStep.CONFIRM, confirmed_by)
             )
 
-    async def _compute(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def _compute[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """For a small committee, the way to another thread and back takes longer than the work."""
         if self.plan.quorum.seed_count <= _FEW_SEEDS:
             return function(*args, **kwargs)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Generic, TypeVar
 
 import grpc.aio
 
@@ -18,8 +17,6 @@ from keyquorum_core.errors import KeyquorumError
 
 _FURTHER = 0.02
 """A custodian is distant if its answers take this many seconds longer than those of all others."""
-
-T = TypeVar("T")
 
 
 def distant(links: Mapping[str, CustodianLink], names: Collection[str]) -> CustodianLink | None:
@@ -30,7 +27,7 @@ def distant(links: Mapping[str, CustodianLink], names: Collection[str]) -> Custo
     return ranked[-1]
 
 
-class Ahead(Generic[T]):
+class Ahead[T]:
     """One early call to the custodian of ``link``, or none without a link. ``call`` gets the statements of all other
     ``participants``."""
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Seq
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy.orm import Session
 
@@ -73,9 +73,8 @@ _END_SECONDS = 2.0
 _MOST_ENDS = 32  # calls that wait so; they count for the limit of all owners' calls
 
 _Outcome = tuple[StoredJob, ReleaseRecord | None, bytes, list[tuple[ReleaseRecord, bytes]]]
-Admitted = TypeVar("Admitted")
 _Decide = Callable[[JobFacts], CedarDecision]
-_Admission = Callable[[bytes, str, int, EpochLookup, _Decide], Admitted]
+type _Admission[Admitted] = Callable[[bytes, str, int, EpochLookup, _Decide], Admitted]
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +229,7 @@ class JobRequests:
                 self.denials.hear(admitted, shown.leaf, arrival)
                 yield shown, arrival
 
-    async def _admit(self, peer: AuthenticatedPeer, envelope: bytes, how: _Admission[Admitted]) -> Admitted:
+    async def _admit[Admitted](self, peer: AuthenticatedPeer, envelope: bytes, how: _Admission[Admitted]) -> Admitted:
         now = int(self.clock())
         decide = self.policy.check_submission
         if peer.delegation is not None:

@@ -20,7 +20,7 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sqlalchemy import ColumnElement, delete, select, update
 from sqlalchemy.orm import Session
@@ -54,8 +54,6 @@ _MAX_KNOWN: Final = 256
 _MAX_TROUBLES: Final = 4096
 _ANSWER_SECONDS: Final = 60.0
 """How long a caller waits for the object store. The store may still carry out the request later."""
-
-T = TypeVar("T")
 
 
 class ArtifactStore:
@@ -283,7 +281,7 @@ class ArtifactStore:
         if stale:
             await stored(self.objects.delete, stale)
 
-    async def in_time(self, work: Coroutine[Any, Any, T]) -> T:
+    async def in_time[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Wait for ``work``, which continues if it takes too long, or if the caller stops waiting."""
         task = asyncio.ensure_future(work)
         task.add_done_callback(lambda done: done.cancelled() or done.exception())

@@ -11,7 +11,7 @@ import contextlib
 import hashlib
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from sqlalchemy.orm import Session
 
@@ -24,8 +24,6 @@ from keyquorum_coordinator.storage.rows import add_row
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_runtime.waiting import to_the_end
-
-T = TypeVar("T")
 
 _READ_SECONDS: Final = 1.0
 _SMALL: Final = (
@@ -50,7 +48,7 @@ def states_of(job_id: str, small: Mapping[str, bytes]) -> dict[str, ArtifactStat
     return {k: ArtifactState(job_id, k, len(data), True, hashlib.sha256(data).digest()) for k, data in small.items()}
 
 
-async def store_with(
+async def store_with[T](
     store: ArtifactStore,
     job_id: str,
     small: Mapping[str, bytes],

@@ -12,7 +12,7 @@ import hmac
 import secrets
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from sqlalchemy import ColumnElement, and_, delete, select
 from sqlalchemy.orm import Session
@@ -20,8 +20,6 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
-
-T = TypeVar("T")
 
 CHUNK: Final = 1 << 20
 """Most bytes in one message, for uploads and downloads."""
@@ -91,7 +89,7 @@ class _Store(Protocol):
     async def delete(self, path: str) -> None: ...
     async def paths(self, job_id: str, kind: str) -> list[str]: ...
     async def sweep(self, job_id: str, kind: str, keep: frozenset[str]) -> None: ...
-    async def in_time(self, work: Coroutine[Any, Any, T]) -> T: ...
+    async def in_time[T](self, work: Coroutine[Any, Any, T]) -> T: ...
     def noting(self, job_id: str) -> contextlib.AbstractContextManager[None]: ...
     def now(self) -> int: ...
     def is_current(self, upload: Upload) -> bool: ...

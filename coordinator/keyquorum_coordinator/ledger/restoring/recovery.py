@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc.aio
 
@@ -27,12 +27,11 @@ _ANSWER_SECONDS: Final = 10.0
 _SECONDS_PER_LEAF: Final = 0.01
 _MAX_BYTES: Final = 64 << 20
 """An honest custodian keeps no more copies."""
-_T = TypeVar("_T")
 
 _log = logger()
 
 
-async def uninterrupted(call: Callable[..., _T], *arguments: object) -> _T:
+async def uninterrupted[T](call: Callable[..., T], *arguments: object) -> T:
     """As :func:`asyncio.to_thread`, but a cancellation waits for the thread.
 
     Otherwise it could use the log's stores after they were closed, and leave a connection open."""

@@ -11,7 +11,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import grpc.aio
 
@@ -31,7 +31,6 @@ from keyquorum_runtime.tls.connections import MAX_MESSAGE
 if TYPE_CHECKING:
     from keyquorum_protos.v1.restoration_pb2_grpc import RestorationAsyncStub
 
-T = TypeVar("T")
 _TIMEOUT: Final = 20.0
 _MAX_CARRIED: Final = MAX_MESSAGE - (1 << 20)
 _MAX_KINDS: Final = 16
@@ -144,7 +143,7 @@ def _carried(nonce: bytes, answers: Sequence[pb.TestifyResponse]) -> pb.VouchReq
     return request
 
 
-async def _call(link: CustodianLink, ask: Callable[[RestorationAsyncStub], Awaitable[T]]) -> T:
+async def _call[T](link: CustodianLink, ask: Callable[[RestorationAsyncStub], Awaitable[T]]) -> T:
     try:
         return await ask(link.restoration)
     except grpc.aio.AioRpcError as error:

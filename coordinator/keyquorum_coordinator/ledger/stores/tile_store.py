@@ -7,15 +7,13 @@ object store already has other bytes for a tile, the log's database was rolled b
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from obstore.exceptions import BaseError
 
 from keyquorum_coordinator.storage.errors import cause_of
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.tiles import MAX_BUNDLE, TILE_WIDTH, EntryBundle, Tile, decode_bundle
-
-T = TypeVar("T")
 
 
 class TileObjects(Protocol):
@@ -77,7 +75,7 @@ class TileStore:
         return self._do(self._objects.exists, name.path)
 
     @staticmethod
-    def _do(call: Callable[..., T], *arguments: object) -> T:
+    def _do[T](call: Callable[..., T], *arguments: object) -> T:
         try:
             return call(*arguments)
         except (BaseError, OSError) as error:

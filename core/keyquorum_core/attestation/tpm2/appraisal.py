@@ -23,7 +23,6 @@ from __future__ import annotations
 import hmac
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from keyquorum_core.attestation.findings import AppraisalFinding, finding
 from keyquorum_core.attestation.tpm2.reference import Tpm2Image, Tpm2ReferenceValues
@@ -33,8 +32,6 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.times import moment
 
 TPM2 = "tpm2"
-
-Value = TypeVar("Value", bytes, int)
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +138,7 @@ def evaluate(
     return findings, AppraisedTpm(verified.ak.fingerprint, min(ends, default=None), image)
 
 
-def _open(allowed: Mapping[Value, int | None], value: Value, now: int, ends: list[int]) -> bool:
+def _open[Value: (bytes, int)](allowed: Mapping[Value, int | None], value: Value, now: int, ends: list[int]) -> bool:
     """Whether a value is accepted at ``now``. Adds the end of its grace period, if any, to ``ends``."""
     if value not in allowed:
         return False

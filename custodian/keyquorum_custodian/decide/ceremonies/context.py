@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, ParamSpec, Protocol, TypeVar
+from typing import Final, Protocol
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import EpochCertificate
@@ -32,15 +32,13 @@ from keyquorum_custodian.decide.records import (
 )
 from keyquorum_custodian.decide.views import Sources
 
-P = ParamSpec("P")
-T = TypeVar("T")
 _SMALL: Final = 1 << 16
 
 
 class Offload(Protocol):
     """Calls a function that uses only its arguments, and returns its result or raises its error."""
 
-    async def __call__(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    async def __call__[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T: ...
 
 
 class Hashing(Protocol):
@@ -110,7 +108,7 @@ class CeremonyFacts:
     def now(self) -> int:
         return int(self.clock())
 
-    async def read(self, function: Callable[[bytes], T], envelope: bytes) -> T:
+    async def read[T](self, function: Callable[[bytes], T], envelope: bytes) -> T:
         """Parse an envelope. A small envelope is parsed here, because a switch to another thread would take longer."""
         return function(envelope) if len(envelope) <= _SMALL else await self.work(function, envelope)
 

@@ -7,15 +7,12 @@ views, whereas one view is enough for a fact that restricts.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from keyquorum_core.changes.transfers import retired, steps_from, transferred
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_custodian.decide.owners.files import OwnerFiles
 from keyquorum_custodian.decide.owners.names import Names, of_another
 from keyquorum_custodian.decide.views import Sources
-
-T = TypeVar("T")
 
 
 class NameControl:
@@ -25,11 +22,11 @@ class NameControl:
         self.files = files
         self.sources = sources
 
-    def require(self, check: Callable[[Names], T], *, right: str = "") -> T:
+    def require[T](self, check: Callable[[Names], T], *, right: str = "") -> T:
         """Run a check that reads names in every view, as :meth:`Views.require` does."""
         return self.sources.views().require(lambda view: check(Names(view, self.files)), right=right)
 
-    def _each(self, ask: Callable[[Names], T]) -> list[T]:
+    def _each[T](self, ask: Callable[[Names], T]) -> list[T]:
         # Transfers are final, so the committed state adds nothing. Each check that grants a right requires them to be
         # committed.
         return self.sources.views().latest.each(lambda view: ask(Names(view, self.files)))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.cache import Cache
@@ -33,7 +33,6 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.decide.release.approvals import Approvers
 from keyquorum_custodian.decide.views import Sources, View
 
-T = TypeVar("T")
 _GPU: Final = "nvidia-gpu"
 _LISTS: Final = {"export": EXPORT, "sanctions": SANCTIONS}
 _CACHED_WORKERS: Final = 1024
@@ -155,7 +154,7 @@ class Policies:
         self._require(lambda _: policies.append(self._decision_point.in_force()))
         return [policy for position, policy in enumerate(policies) if policy not in policies[:position]]
 
-    def _require(self, check: Callable[[View], T]) -> T:
+    def _require[T](self, check: Callable[[View], T]) -> T:
         def in_view(view: View) -> T:
             self._documents.view = view
             return check(view)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from keyquorum_core.errors import Reason, UnavailableError
 
@@ -21,8 +21,6 @@ ANSWER_SECONDS: Final = 5.0
 """The deadline of calls that others wait for."""
 BULK_SECONDS: Final = 60.0
 """The deadline for a login, and for calls that read many keys, when a keystore is opened."""
-
-T = TypeVar("T")
 
 
 class ModuleThread:
@@ -42,7 +40,7 @@ class ModuleThread:
     def of(cls, path: str) -> ModuleThread:
         return cls._all.setdefault(path, cls(path))
 
-    def call(self, function: Callable[[], T], seconds: float = ANSWER_SECONDS) -> T:
+    def call[T](self, function: Callable[[], T], seconds: float = ANSWER_SECONDS) -> T:
         """Call ``function`` in the thread, and wait for its result. Raises its error, or ``TIMEOUT``."""
         future = self._submit(function, seconds)
         try:
@@ -51,7 +49,7 @@ class ModuleThread:
             future.cancel()
             raise self._silent() from None
 
-    async def ask(self, function: Callable[[], T], seconds: float = ANSWER_SECONDS) -> T:
+    async def ask[T](self, function: Callable[[], T], seconds: float = ANSWER_SECONDS) -> T:
         """:meth:`call` for the event loop, which continues meanwhile."""
         try:
             async with asyncio.timeout(seconds):
@@ -59,7 +57,7 @@ class ModuleThread:
         except TimeoutError:
             raise self._silent() from None
 
-    def _submit(self, function: Callable[[], T], seconds: float) -> Future[T]:
+    def _submit[T](self, function: Callable[[], T], seconds: float) -> Future[T]:
         if self._late_at is not None and time.monotonic() > self._late_at:
             raise self._silent()
         with self._lock:
@@ -81,7 +79,7 @@ class ModuleThread:
                     future.set_exception(error)
             del future, function  # they can refer to secrets
 
-    def _timed(self, function: Callable[[], T], seconds: float) -> T:
+    def _timed[T](self, function: Callable[[], T], seconds: float) -> T:
         self._late_at = time.monotonic() + seconds
         try:
             return function()

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_custodian.keystore.sealing.module_thread import ANSWER_SECONDS, BULK_SECONDS, ModuleThread
@@ -42,8 +42,6 @@ _LOST: Final = frozenset(
         "UserNotLoggedIn",
     }
 )
-
-T = TypeVar("T")
 
 
 class TokenSession:
@@ -91,7 +89,7 @@ class TokenSession:
             self._thread.call(self._drop)
         self._pin = ""
 
-    def call(self, work: Callable[[Any], T], *, repeat: bool = True, seconds: float = ANSWER_SECONDS) -> T:
+    def call[T](self, work: Callable[[Any], T], *, repeat: bool = True, seconds: float = ANSWER_SECONDS) -> T:
         """Call ``work`` with the session, and return its result.
 
         If the login is lost, log in again, and call ``work`` a second time if ``repeat``. Raises the errors of
@@ -100,7 +98,7 @@ class TokenSession:
         with self._watched():
             return self._thread.call(partial(self._work, work, repeat), seconds)
 
-    def search(self, work: Callable[[Any], T], *, seconds: float = ANSWER_SECONDS) -> T:
+    def search[T](self, work: Callable[[Any], T], *, seconds: float = ANSWER_SECONDS) -> T:
         """:meth:`call` for ``work`` that looks for private keys, and returns a false value if it finds none."""
         from pkcs11 import Attribute
 
@@ -115,7 +113,7 @@ class TokenSession:
 
         return self.call(search, seconds=seconds)
 
-    async def ask(self, work: Callable[[Any], T]) -> T:
+    async def ask[T](self, work: Callable[[Any], T]) -> T:
         """:meth:`call` for the event loop, which continues meanwhile."""
         with self._watched():
             return await self._thread.ask(partial(self._work, work, True))
@@ -142,7 +140,7 @@ class TokenSession:
         """
         self._drop()
 
-    def _work(self, work: Callable[[Any], T], repeat: bool) -> T:
+    def _work[T](self, work: Callable[[Any], T], repeat: bool) -> T:
         with _failures(f"the token {self.label!r}"):
             if self._session is None:
                 self._log_in_again()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
@@ -15,7 +15,6 @@ from keyquorum_core.workloads import KEYS_SUBJECT
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.node import CustodianNode
 
-T = TypeVar("T")
 _RECENT: Final = "number > (SELECT max(number) FROM releases) - 100000"
 """No release is answered while this custodian searches."""
 
@@ -61,7 +60,7 @@ def _workers(node: CustodianNode, text: str) -> Iterator[KnownSubject]:
     yield from (KnownSubject(each.removeprefix("worker:")) for each in _quarantined(node) if each.startswith("worker:"))
 
 
-def _versions(node: CustodianNode, kind: BulletinKind[T]) -> Iterator[T]:
+def _versions[T](node: CustodianNode, kind: BulletinKind[T]) -> Iterator[T]:
     # In a replaced document, a name can mean another machine or image. A lift would bring that one back.
     versions = node.bulletins.known(kind)
     if versions.committed_upcoming is None and versions.last is not None:

@@ -7,7 +7,7 @@ import io
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.encoding.streams import ByteSource
@@ -21,7 +21,6 @@ from keyquorum_gpu_worker.cluster.documents import JobDocuments
 from keyquorum_gpu_worker.cluster.transfer import download_through
 from keyquorum_runtime.caller.transfer import Waits
 
-T = TypeVar("T")
 _AT_ONCE: Final = 8 << 10  # to start a thread takes longer than to unpack so few bytes
 _REFERENCE: Final = BundleLimits(max_files=2, max_file_bytes=MAX_PRIVATE)
 
@@ -37,7 +36,7 @@ class StoredBundle:
     key: bytes = field(repr=False)
     bound: bytes
 
-    async def read(self, link: CoordinatorLink, consume: Callable[[bytes, ByteSource, bytes], T], waits: Waits) -> T:
+    async def read[T](self, link: CoordinatorLink, consume: Callable[[bytes, ByteSource, bytes], T], waits: Waits) -> T:
         """Run ``consume(key, ciphertext, bound)`` during the download. Raises as :func:`download_through`."""
         if self.kind == "bundle" and 0 < len(self.documents.bundle) == self.size:
             if self.size <= _AT_ONCE:

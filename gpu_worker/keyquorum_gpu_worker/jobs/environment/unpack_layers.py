@@ -20,8 +20,8 @@ from typing import IO, Any, cast
 
 _WHITEOUT, _OPAQUE = ".wh.", ".wh..wh..opq"
 _CHUNK = 1 << 16
-_KEEP_NO_HEADERS: dict[str, Any] = {"stream": True} if sys.version_info >= (3, 13) else {}
-"""Without this option, tarfile keeps every header in memory."""
+_KEEP_NO_HEADERS: dict[str, Any] = {"stream": True}
+"""Without this option, which its type stubs lack, tarfile keeps every header in memory."""
 _MOST_LINKS = 40
 
 
@@ -106,8 +106,6 @@ def _remove(path: str, keep: set[str]) -> None:
 def _apply(layer: tarfile.TarFile) -> None:
     added: set[str] = set()  # a whiteout hides only what lower layers contain
     while member := layer.next():
-        if not _KEEP_NO_HEADERS:
-            layer.members.clear()  # type: ignore[attr-defined]
         path = _locate(member.name)
         folder, name = os.path.split(path)
         os.makedirs(folder, exist_ok=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from keyquorum.cluster.ledger.trust import Auditor
     from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 
-T = TypeVar("T")
 WAIT: Final = 15.0
 """Seconds to wait for cosignatures: custodians cosign a checkpoint a moment after the log has signed it."""
 
@@ -107,7 +106,7 @@ def moment(text: str, now: int, option: str) -> int:
     return durations.moment(text, now, option, past=True)
 
 
-def read_log(
+def read_log[T](
     auditor: Auditor, log: str | None, ca: Path | None, work: Callable[[LogSource], Coroutine[Any, Any, T]]
 ) -> T:
     """Runs ``work`` on the log, then closes its connections."""

@@ -164,7 +164,7 @@ class Input:
         """A batch without rows."""
         return batch_of({each.name: pa.array([], each.type) for each in self.schema}, 0)
 
-    def batches(self, row_bytes: int = 0) -> Generator[Any, None, None]:
+    def batches(self, row_bytes: int = 0) -> Generator[Any]:
         """Reads the rows in batches, which are smaller if the caller needs many ``row_bytes`` for each row."""
         allowance = UnpackingLimit(sum(file.first_stamp[0] for file in self._files))
         for file in self._files:

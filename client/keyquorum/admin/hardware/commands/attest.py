@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from keyquorum_core.attestation.reference import ReferenceValues
     from keyquorum_core.offline.verdicts.verdict import EvidenceVerdict
 
-T = TypeVar("T")
 
 TYPES = ("sev-snp", "tdx", "tpm2", "nvidia-gpu", "nvidia-switch", "nitro", "az-snp-vtpm", "az-tdx-vtpm")
 _MAX_FILE = 16 << 20
@@ -228,7 +227,7 @@ def _judge(
     )
 
 
-def _section(section: T | None, kind: str) -> T:
+def _section[T](section: T | None, kind: str) -> T:
     """Returns the reference values for one type of evidence. Raises ``EVIDENCE_TYPE`` if there are none."""
     if section is None:
         raise MalformedError(

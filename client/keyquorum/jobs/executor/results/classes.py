@@ -20,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from types import FunctionType, MemberDescriptorType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import cloudpickle
 
@@ -75,7 +75,7 @@ class Classes:
             return collections.namedtuple(name, fields, rename=True)(*items)
         if not issubclass(kind, tuple) or inspect.getattr_static(kind, "_fields", None) != fields:
             raise needs_pickle(_name(reference), "Its fields differ from those of your class with this name.")
-        return tuple.__new__(self._passive(kind), items)
+        return cast(tuple[Any, ...], tuple.__new__(self._passive(kind), items))
 
     def dataclass(self, reference: Any) -> object:
         kind = self._require(reference)
@@ -191,7 +191,7 @@ def has_active_methods(kind: type) -> bool:
 
 
 def _bases(kind: type) -> Iterator[type]:
-    return iter(vars(type)["__mro__"].__get__(kind))
+    return iter(cast(tuple[type, ...], vars(type)["__mro__"].__get__(kind)))
 
 
 def _name(reference: tuple[str, ...]) -> str:

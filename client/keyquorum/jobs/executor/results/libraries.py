@@ -11,16 +11,15 @@ import types
 import uuid
 import zoneinfo
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from keyquorum.jobs.executor.writer import FACTORIES
 from keyquorum.jobs.executor.writer_libraries import SPARSE_CLASSES, TENSOR_TYPES
 
-T = TypeVar("T")
 _MAX_DIMENSIONS: Final = 64
 
 
-def exactly(kind: type[T], value: object) -> T:
+def exactly[T](kind: type[T], value: object) -> T:
     if type(value) is not kind:
         raise TypeError(f"a part is no {kind.__name__}")
     return value

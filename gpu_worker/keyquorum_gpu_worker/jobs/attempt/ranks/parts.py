@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from keyquorum_core.datasets.review import HeldEnd, framed, read_frame
 from keyquorum_core.encoding.streams import ByteSource
@@ -36,7 +36,6 @@ from keyquorum_runtime.rpc.unverified import to_verify
 
 _OWN_ROOM: Final = 512 << 10  # the first rank keeps this for its notes
 _RESERVED: Final = re.compile(r"rank-[0-9]+(/|$)", re.IGNORECASE)
-_Read = TypeVar("_Read")
 
 
 def sealing_of(meeting: Meeting, kind: str, rank: int) -> tuple[bytes, bytes]:
@@ -83,12 +82,12 @@ class RankParts:
             if end.bundle_size:
                 await self._fetch("result", rank, partial(self._read_output, rank, folder))
 
-    async def _fetch(self, kind: str, rank: int, read: Callable[[DecryptingReader], _Read]) -> _Read:
+    async def _fetch[Read](self, kind: str, rank: int, read: Callable[[DecryptingReader], Read]) -> Read:
         link, job_id, name = self._link, self._documents.job_id, kind_of(kind, rank)
         stored = to_verify(await link.unary(link.artifacts.Stat, pb.StatArtifactRequest(job_id=job_id, kind=name)))
         key, bound = sealing_of(self._meeting, kind, rank)
 
-        def decrypt(source: ByteSource) -> _Read:
+        def decrypt(source: ByteSource) -> Read:
             # The coordinator could offer the part of another rank or attempt, or one that the job's owner has made.
             with DecryptingReader(key, source, bound) as reader:
                 return read(reader)
