@@ -96,8 +96,7 @@ async def test_it_generates_rotates_is_repaired_and_destroys(tmp_path: Path, mon
         await scene.down(ME)
         await scene.run(await scene.plan(CeremonyKind.ROTATE))
         assert [each.stale for each in await scene.epochs()] == [[ME], [], []]
-        await scene.up(ME)
-        await scene.running.server.fanout.probe_all()
+        await scene.bring_back(ME)
         await scene.run(await scene.plan(CeremonyKind.REPAIR, target=ME))
         assert in_token() == 9
         assert [each.stale for each in await scene.epochs()] == [[], [], []]
