@@ -126,6 +126,8 @@ def _methods(kind: type) -> dict[str, object]:
 
 def _code_in(name: str, member: Any) -> object:
     """A method with its decorators, whose arguments can change the result. None for any other member."""
+    if name == "__annotate_func__":  # Python 3.14 adds it, and its closure has the class's line number and addresses
+        return None
     if isinstance(member, property):
         return (member.fget, member.fset, member.fdel) if member.fset or member.fdel else member.fget
     if isinstance(member, partialmethod):
