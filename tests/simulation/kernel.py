@@ -160,12 +160,17 @@ class Alarm:
         assert self._sleeper is not _story, "the story waits with clock.run"
         if seconds is not None:
             clock.after(seconds, self._wake)
-        # Python keeps these two for each real thread.
+        # Python keeps these three for each real thread.
         loop = asyncio._get_running_loop()
+        task = asyncio.current_task() if loop else None
         hooks = sys.get_asyncgen_hooks()
+        if task:
+            asyncio._leave_task(loop, task)
         asyncio._set_running_loop(None)
         _story.switch()
         asyncio._set_running_loop(loop)
+        if task:
+            asyncio._enter_task(loop, task)
         sys.set_asyncgen_hooks(*hooks)
         self._sleeper = None
         return self.has_rung

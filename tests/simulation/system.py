@@ -88,6 +88,9 @@ class RLock:
             self._owner = None
             self._lock.release()
 
+    def locked(self):
+        return self._lock.locked()
+
     def _is_owned(self):
         return self._owner is greenlet.getcurrent()
 
