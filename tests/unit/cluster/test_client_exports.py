@@ -153,6 +153,12 @@ def names_for_annotations(name):
     return names
 
 
+def type_parameters_of(function):
+    """Its own, and those of its class."""
+    outermost = getattr(import_module(function.__module__), function.__qualname__.partition(".")[0], None)
+    return *getattr(outermost, "__type_params__", ()), *function.__type_params__
+
+
 def our_classes_in(annotation):
     named = typing.get_origin(annotation) or annotation
     if inspect.isclass(named) and named.__module__.startswith("keyquorum"):
@@ -177,7 +183,8 @@ def test_every_type_that_a_public_function_method_or_property_returns_is_exporte
         if function.__module__.startswith("keyquorum") and function.__module__ != "keyquorum._sync_methods":
             annotation = function.__annotations__["return"]
             if isinstance(annotation, str):
-                annotation = eval(annotation, names_for_annotations(function.__module__))  # noqa: S307
+                parameters = {parameter.__name__: parameter for parameter in type_parameters_of(function)}
+                annotation = eval(annotation, names_for_annotations(function.__module__) | parameters)  # noqa: S307
             returned |= dict.fromkeys(our_classes_in(annotation), function.__qualname__)
     assert {keyquorum.Result, keyquorum.JobEvent, keyquorum.DataKey} <= returned.keys()
     assert {kind.__name__: by for kind, by in returned.items() if kind not in exported} == {}
