@@ -6,6 +6,7 @@ import asyncio
 import json
 from pathlib import Path
 
+import grpc.aio
 import pytest
 
 from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
@@ -52,6 +53,19 @@ class Scene(CeremonyScene):
         else:
             await super().down(name)
 
+    async def repair_when_caught_up(self) -> None:
+        """``ME`` refuses its repair until it has read what was committed while it was offline."""
+        plan = await self.plan(CeremonyKind.REPAIR, target=ME)
+        async with asyncio.timeout(30):
+            while True:
+                try:
+                    await self.run(plan)
+                    return
+                except grpc.aio.AioRpcError as error:
+                    if "LEDGER_UNWITNESSED" not in error.details():
+                        raise
+                await asyncio.sleep(0.2)
+
     async def stop(self) -> None:
         await self.down(ME)
         await super().stop()
@@ -96,8 +110,9 @@ async def test_it_generates_rotates_is_repaired_and_destroys(tmp_path: Path, mon
         await scene.down(ME)
         await scene.run(await scene.plan(CeremonyKind.ROTATE))
         assert [each.stale for each in await scene.epochs()] == [[ME], [], []]
-        await scene.bring_back(ME)
-        await scene.run(await scene.plan(CeremonyKind.REPAIR, target=ME))
+        await scene.up(ME)
+        await scene.probe(ME)
+        await scene.repair_when_caught_up()
         assert in_token() == 9
         assert [each.stale for each in await scene.epochs()] == [[], [], []]
 

@@ -77,6 +77,15 @@ async def until(done: Callable[[], Any]) -> None:
     raise AssertionError("it never came to that")
 
 
+async def bring_back(scene: CeremonyScene, name: str) -> None:
+    """Start a custodian, and wait until it knows what was committed meanwhile. Before that, it refuses its repair."""
+    committed = max(node.changes.committed_size for node in scene.committee.nodes.values())
+    await scene.up(name)
+    await scene.probe(name)
+    await scene.running.server.witnesses.decide()
+    await until(lambda: scene.committee.nodes[name].changes.committed_size >= committed)
+
+
 async def leaves(scene: CeremonyScene) -> list[Ceremony]:
     """What the ledger shows of ceremonies."""
     sequencer, database = scene.running.server.sequencer, scene.running.server.database
@@ -128,7 +137,7 @@ async def test_an_absent_custodian_is_stale_and_repaired_when_it_is_back(scene: 
     assert (await scene.epochs())[0].stale == ["is-1"]
     await scene.running.server.tending.look()
     assert (await scene.epochs())[0].stale == ["is-1"]
-    await scene.bring_back("is-1")
+    await bring_back(scene, "is-1")
     await scene.running.server.tending.look()
     assert (await scene.epochs())[0].stale == []
     assert scene.root(2) == scene.root(2, "ch-1", "no-1")
@@ -154,7 +163,7 @@ async def test_a_custodian_that_was_rebuilt_and_not_heard_is_stale_no_more_once_
     await scene.generate()
     await scene.down("is-1")
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
-    await scene.bring_back("is-1")
+    await bring_back(scene, "is-1")
     tending = scene.running.server.tending
 
     def unheard(answer: Any) -> None:
@@ -238,7 +247,7 @@ async def test_a_custodian_that_does_not_approve_its_own_repair_holds_up_no_othe
         await scene.generate(key_id)
         await scene.down(name)
         await scene.run(await scene.plan(CeremonyKind.ROTATE, key_id))
-        await scene.bring_back(name)
+        await bring_back(scene, name)
         approvals = scene.committee.nodes["is-1"].ceremonies.approvals
         monkeypatch.setattr(approvals, "automatic", lambda kind: kind != "repair")
         await asyncio.wait_for(scene.running.server.tending.look(), 20)
@@ -258,7 +267,7 @@ async def test_a_restarted_coordinator_starts_no_second_repair(
     await scene.generate()
     await scene.down("is-1")
     await scene.run(await scene.plan(CeremonyKind.ROTATE))
-    await scene.bring_back("is-1")
+    await bring_back(scene, "is-1")
     monkeypatch.setattr(scene.committee.nodes["is-1"].ceremonies.approvals, "automatic", lambda _: False)
     await look()
     await scene.running.stop()
@@ -377,7 +386,7 @@ async def test_another_coordinator_finishes_what_the_first_began(
         patch.setattr(CeremonyDriver, "ask", lost)
         patch.setattr(CeremonyDriver, "cancel", silent)
         await refusal(scene.run(plan))
-    await scene.bring_back("is-1")
+    await bring_back(scene, "is-1")
     await scene.another_coordinator()
     request = pb.RunCeremonyRequest(plan=order(scene.committee, plan))
     events = [event async for event in scene.operator.keys.RunCeremony(request)]

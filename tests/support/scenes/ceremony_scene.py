@@ -66,17 +66,6 @@ class CeremonyScene:
                 except UnavailableError:
                     await asyncio.sleep(0.05)
 
-    async def bring_back(self, name: str) -> None:
-        """Start a custodian, and wait until it knows what was committed meanwhile. Until then it refuses its repair."""
-        nodes = self.committee.nodes
-        committed = max(node.changes.committed_size for node in nodes.values())
-        await self.up(name)
-        await self.probe(name)
-        await self.running.server.witnesses.decide()
-        async with asyncio.timeout(20):
-            while nodes[name].changes.committed_size < committed:  # noqa: ASYNC110 - the custodian has no event for it
-                await asyncio.sleep(0.05)
-
     async def another_coordinator(self) -> None:
         """Replace the coordinator with a new one that has none of its data."""
         await self.running.stop()
