@@ -10,7 +10,6 @@ Invariants:
 
 from __future__ import annotations
 
-import os.path
 import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -232,4 +231,9 @@ def _prefixes(targets: Iterable[str]) -> list[str]:
     by_folder = defaultdict(list)
     for target in targets:
         by_folder[target.rpartition("/")[0]].append(target)
-    return [os.path.commonprefix(neighbours) for neighbours in by_folder.values()]  # noqa: RUF071
+    return [_common_prefix(neighbours) for neighbours in by_folder.values()]
+
+
+def _common_prefix(names: list[str]) -> str:
+    first, last = min(names), max(names)
+    return next((first[:index] for index, letter in enumerate(first) if letter != last[index]), first)

@@ -17,7 +17,8 @@ def decode(text: str, what: str) -> bytes:
     """Decode canonical text, with or without padding. Raises :class:`MalformedError` that names ``what``."""
     padded = text if text.endswith("=") else text + "=" * (-len(text) % 4)
     with suppress(ValueError):
-        data = base64.urlsafe_b64decode(padded)
+        # urlsafe_b64decode would warn about a "+" or "/", which the comparison refuses.
+        data = base64.b64decode(padded.replace("-", "+").replace("_", "/"))
         if base64.urlsafe_b64encode(data).decode() == padded:
             return data
     raise MalformedError(
