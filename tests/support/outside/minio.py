@@ -1,6 +1,7 @@
 """The real MinIO on loopback, with dummy credentials and without its calls home."""
 
 from contextlib import contextmanager
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 from tests.support.outside.programs import running
@@ -16,8 +17,12 @@ def minio(folder, port, started=lambda process: None):
     address = f"127.0.0.1:{port}"
 
     def ready():
-        with urlopen(f"http://{address}/minio/health/cluster"):
-            return True
+        try:
+            with urlopen(f"http://{address}/minio/health/cluster"):
+                return True
+        except HTTPError as refusal:
+            refusal.close()
+            return False
 
     (folder / "disk" / "bucket").mkdir(parents=True, exist_ok=True)  # MinIO takes a folder of its disk as a bucket
     arguments = "server", "--address", address, "disk"
