@@ -27,9 +27,9 @@ def folder(tmp_path):
 def index(tmp_path, monkeypatch):
     """A folder of wheels instead of a package index."""
     place = tmp_path / "index"
-    wheel(place, "solver", {}, requires=["grid", "future_only; python_version == '3.15'"])
+    wheel(place, "solver", {}, requires=["grid", "old_python_only; python_version == '3.12'"])
     wheel(place, "grid", {})
-    wheel(place, "future_only", {})
+    wheel(place, "old_python_only", {})
     write(tmp_path, {"uv.toml": f'no-index = true\noffline = true\nfind-links = ["{place}"]'})
     variables = {"XDG_CACHE_HOME": tmp_path / "cache", "PIP_NO_INDEX": 1, "PIP_FIND_LINKS": place}
     for name, value in {**variables, "UV_CONFIG_FILE": tmp_path / "uv.toml"}.items():
@@ -146,9 +146,9 @@ def test_progress_names_each_package_that_is_resolved_and_fetched(folder, index)
 
 @pytest.mark.slow
 def test_markers_are_those_of_the_workers_python(folder, index):
-    write(folder, {"requirements.txt": "solver", "job.toml": 'python = "3.15"'})
-    assert "future_only-1.0" in packages(folder)
-    assert "python-3.15" in read_folder(folder).settings.options.needs
+    write(folder, {"requirements.txt": "solver", "job.toml": 'python = "3.12"'})
+    assert "old_python_only-1.0" in packages(folder)
+    assert "python-3.12" in read_folder(folder).settings.options.needs
 
 
 PYLOCK = 'lock-version = "1.0"\n[[packages]]\nname = "grid"\nversion = "1.0"\nwheels = [{ hashes = { sha256 = "%s" } }]'
@@ -161,7 +161,7 @@ POETRY = (
 @pytest.mark.slow
 @pytest.mark.sampled(1)
 @pytest.mark.parametrize(
-    ("name", "text", "more"), [("pylock.toml", PYLOCK, ""), ("poetry.lock", POETRY, 'python = "3.15"')]
+    ("name", "text", "more"), [("pylock.toml", PYLOCK, ""), ("poetry.lock", POETRY, 'python = "3.12"')]
 )
 def test_a_lock_file_pins_versions_and_hashes(folder, index, name, text, more):
     wheel(index, "grid", {}, version="2.0")
