@@ -1,11 +1,16 @@
 """job.toml, and the packages, images and secrets that the client attaches because of it."""
 
+import base64
 import gzip
 import hashlib
 import inspect
+import os
 import shutil
 import subprocess
 import sys
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -30,9 +35,8 @@ def index(tmp_path, monkeypatch):
     wheel(place, "solver", {}, requires=["grid", "old_python_only; python_version == '3.12'"])
     wheel(place, "grid", {})
     wheel(place, "old_python_only", {})
-    write(tmp_path, {"uv.toml": f'no-index = true\noffline = true\nfind-links = ["{place}"]'})
     variables = {"XDG_CACHE_HOME": tmp_path / "cache", "PIP_NO_INDEX": 1, "PIP_FIND_LINKS": place}
-    for name, value in {**variables, "UV_CONFIG_FILE": tmp_path / "uv.toml"}.items():
+    for name, value in {**variables, "UV_OFFLINE": 1}.items():
         monkeypatch.setenv(name, str(value))
     return place
 
@@ -151,6 +155,33 @@ def test_markers_are_those_of_the_workers_python(folder, index):
     assert "python-3.12" in read_folder(folder).settings.options.needs
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("named_by", ["pip", "the requirements"])
+def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path, monkeypatch, named_by):
+    wheel(tmp_path / "private/in-house", "in_house", {})
+
+    class Index(SimpleHTTPRequestHandler):
+        def send_head(self):
+            if self.headers["Authorization"] == "Basic " + base64.b64encode(b"alice:secret").decode():
+                return super().send_head()
+            return self.send_error(401)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Index, directory=tmp_path / "private")) as server:
+        threading.Thread(target=server.serve_forever).start()
+        url = f"http://alice:secret@127.0.0.1:{server.server_port}/"
+        first_line = "" if named_by == "pip" else f"--index-url {url}"
+        for name in [name for name in os.environ if name.startswith(("PIP_", "UV_"))]:
+            monkeypatch.delenv(name)
+        monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
+        monkeypatch.setenv("PIP_INDEX_URL", url if named_by == "pip" else f"{url}empty/")
+        monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+        write(folder, {"requirements.txt": f"{first_line}\nin-house", "job.toml": 'python = "3.12"'})
+        try:
+            assert packages(folder) == ["in_house-1.0"]
+        finally:
+            server.shutdown()
+
+
 PYLOCK = 'lock-version = "1.0"\n[[packages]]\nname = "grid"\nversion = "1.0"\nwheels = [{ hashes = { sha256 = "%s" } }]'
 POETRY = (
     '[[package]]\nname = "grid"\nversion = "1.0"\ngroups = ["main"]\nfiles = [{ hash = "sha256:%s" }]\n'
@@ -174,7 +205,8 @@ def test_a_lock_file_pins_versions_and_hashes(folder, index, name, text, more):
 @pytest.mark.slow
 def test_the_lock_file_of_uv_is_used(folder, index):
     write(folder, {"pyproject.toml": '[project]\nname = "job"\nversion = "1"\ndependencies = ["grid"]'})
-    subprocess.run([sys.executable, "-m", "uv", "lock", "-q", "--python", sys.executable], cwd=folder, check=True)
+    lock = [sys.executable, "-m", "uv", "lock", "-q", "--python", sys.executable, "--no-index", "--find-links", index]
+    subprocess.run(lock, cwd=folder, check=True)
     wheel(index, "grid", {}, version="2.0")
     assert packages(folder) == ["grid-1.0"]
 

@@ -15,7 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -24,6 +24,7 @@ from typing import Any
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.jobs.folders.attachments.cache import cache_folder
 from keyquorum.jobs.folders.attachments.file import FolderFile
+from keyquorum.jobs.folders.attachments.pip_sources import PipSources
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
@@ -40,6 +41,7 @@ _RESOLVING = re.compile(r"Collecting ([\w.-]+)")
 _DOWNLOADING = re.compile(
     r"\s*(?:Downloading|Using cached|Processing) (?:\S*/)?([\w.+!%-]+\.whl(?: \([\w. ]+\))?)(?:\s|$)"
 )
+_NAMES_INDEX = re.compile(rb"(?m)^\s*(-i|--index-url)\b")
 _MAIN_GROUPS = frozenset({"main", "default"})
 _NO_WHEELS = frozenset({"directory", "vcs", "archive", "git", "path", "url"})
 
@@ -185,13 +187,18 @@ def _pin(source: Path, target: Target, pinned: Path) -> Path | None:
         return pinned if locked else None
     given = pinned if locked else source
     hashed = b"--hash" in given.read_bytes()
+    sources = PipSources.parse(_run(source, sys.executable, "-I", "-m", "pip", "config", "list"))
+    files = [data for data in _inputs(given, {given}) if isinstance(data, bytes)]
     compiled = _run(
         source,
         *(_uv("a worker with another Python or system than this machine"), "pip", "compile", str(given)),
         *(f"--python={sys.executable}", f"--python-version={target.python}", "--only-binary=:all:"),
         f"--python-platform={target.architecture}-manylinux_2_{_GLIBC_MINOR}",
         *("--emit-index-url", "--emit-find-links", "--no-annotate", *(["--no-deps"] if hashed else [])),
+        *sources.uv_options(),
+        variables=sources.uv_variables(names_index=any(map(_NAMES_INDEX.search, files))),
     )
+    compiled = sources.without_own(compiled)
     pinned.write_text(_with_hashes(compiled, given.read_text("utf-8-sig")) if hashed else compiled, "utf-8")
     return pinned
 
@@ -212,14 +219,19 @@ def _uv(why: str) -> str:
     return found
 
 
-def _run(source: Path, *command: str, said: Callable[[str], None] = lambda line: None) -> str:
-    """The command's output. ``said`` gets each line of it at once."""
+def _run(
+    source: Path,
+    *command: str,
+    said: Callable[[str], None] = lambda line: None,
+    variables: Mapping[str, str] | None = None,
+) -> str:
+    """The command's output. ``said`` gets each line of it at once. The owner's variables override ``variables``."""
     output = []
     with tempfile.TemporaryFile() as errors:
         with subprocess.Popen(
             command,
             cwd=source.parent,
-            env=child_environment(),
+            env={**(variables or {}), **child_environment()},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=errors,
