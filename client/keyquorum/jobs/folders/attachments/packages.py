@@ -187,20 +187,34 @@ def _pin(source: Path, target: Target, pinned: Path) -> Path | None:
         return pinned if locked else None
     given = pinned if locked else source
     hashed = b"--hash" in given.read_bytes()
-    sources = PipSources.parse(_run(source, sys.executable, "-I", "-m", "pip", "config", "list"))
-    files = [data for data in _inputs(given, {given}) if isinstance(data, bytes)]
+    uv = _uv("a worker with another Python or system than this machine")
+    sources = _sources_for(uv, source, given)
     compiled = _run(
         source,
-        *(_uv("a worker with another Python or system than this machine"), "pip", "compile", str(given)),
+        *(uv, "pip", "compile", str(given)),
         *(f"--python={sys.executable}", f"--python-version={target.python}", "--only-binary=:all:"),
         f"--python-platform={target.architecture}-manylinux_2_{_GLIBC_MINOR}",
         *("--emit-index-url", "--emit-find-links", "--no-annotate", *(["--no-deps"] if hashed else [])),
         *sources.uv_options(),
-        variables=sources.uv_variables(names_index=any(map(_NAMES_INDEX.search, files))),
+        variables=sources.uv_variables(),
     )
     compiled = sources.without_own(compiled)
     pinned.write_text(_with_hashes(compiled, given.read_text("utf-8-sig")) if hashed else compiled, "utf-8")
     return pinned
+
+
+def _sources_for(uv: str, source: Path, requirements: Path) -> PipSources:
+    """pip's sources, unless the requirements name an index or the owner has configured sources for uv."""
+    files = (data for data in _inputs(requirements, {requirements}) if isinstance(data, bytes))
+    if any(map(_NAMES_INDEX.search, files)):
+        return PipSources({})
+    # For no requirements, uv prints only its own sources.
+    shown = "--no-header", "--emit-index-url", "--emit-find-links"
+    own = _run(source, uv, "pip", "compile", "-", f"--python={sys.executable}", *shown)
+    if own.split() != ["--index-url", "https://pypi.org/simple"]:
+        return PipSources({})
+    # The verbosity cancels any setting "quiet", with which pip would list nothing.
+    return PipSources.parse(_run(source, sys.executable, "-I", "-m", "pip", "config", "list", "-vvv"))
 
 
 def _with_hashes(compiled: str, given: str) -> str:
@@ -248,7 +262,7 @@ def _run(
         raise RefusedError(
             Reason.BUNDLE,
             f"the packages of {source.name} cannot be found",
-            actual=re.sub(r" \(from versions: .*?\)|(?<=://)[^/\s]*@", "", " ".join(lines))[-600:],
+            actual=re.sub(r" \(from versions: .*?\)|(?<=://)\S*@", "", " ".join(lines))[-600:],
             next_step=f"{_BUILD} To use only the worker's packages, set packages = false in job.toml.",
         )
     return "".join(output)

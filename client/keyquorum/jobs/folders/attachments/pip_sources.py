@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import os
 import re
 from dataclasses import dataclass
 
@@ -34,20 +35,19 @@ class PipSources:
         has_no_index = self.settings.get("no-index", "").lower() in ("1", "true", "yes", "on")
         return ["--no-index"] if has_no_index else []
 
-    def uv_variables(self, *, names_index: bool) -> dict[str, str]:
-        """As with pip, an index that the requirements name replaces the configured one."""
-        return {
-            _VARIABLES[name]: ",".join(value.split()) if name == "find-links" else " ".join(value.split())
-            for name, value in self.settings.items()
-            if name in _VARIABLES and value and not (names_index and name == "index-url")
+    def uv_variables(self) -> dict[str, str]:
+        values = {name: value.split() for name, value in self.settings.items() if name in _VARIABLES}
+        # pip skips a folder that does not exist, but uv would fail.
+        values["find-links"] = [link for link in values.get("find-links", ()) if "://" in link or os.path.exists(link)]
+        variables = {
+            _VARIABLES[name]: ("," if name == "find-links" else " ").join(words)
+            for name, words in values.items()
+            if words
         }
+        # pip takes the best version from all of its indexes.
+        return variables | {"UV_INDEX_STRATEGY": "unsafe-best-match"} if variables else {}
 
     def without_own(self, compiled: str) -> str:
-        """Remove the lines in which uv repeats pip's own sources. pip knows them, together with their passwords."""
-        own = {_place(url) for name in _SOURCES for url in self.settings.get(name, "").split()}
-        lines = compiled.splitlines(keepends=True)
-        return "".join(line for line in lines if not (line.startswith("--") and _place(line.split()[-1]) in own))
-
-
-def _place(url: str) -> str:
-    return re.sub(r"^\w+://([^/]*@)?", "", url).rstrip("/")
+        """Remove the lines in which uv repeats one of pip's settings, which pip knows anyway."""
+        own = {f"--{name} {url.rstrip('/')}" for name in _SOURCES for url in self.settings.get(name, "").split()}
+        return "".join(line for line in compiled.splitlines(keepends=True) if line.strip().rstrip("/") not in own)
