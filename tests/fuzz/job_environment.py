@@ -8,6 +8,7 @@ from pathlib import Path
 
 from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.attachments.packages import locked_requirements
+from keyquorum.jobs.folders.attachments.pip_sources import PipSources
 from keyquorum.jobs.folders.settings import read_settings
 from keyquorum_core.job.attachments import PRIVATE, ImageConfig, Secret, read_secrets, write_secrets
 from keyquorum_core.job.manifest import Subject, parse
@@ -19,6 +20,7 @@ from tests.support.software import docker_archive, image_config, oci_layout, tar
 
 SETTINGS = b'entrypoint = "a b"\npython = "3.12"\nenv.A = 1\nsecrets.B.file = "b"\negress.allow = ["a.example:1"]'
 LOCK = b'[[package]]\nname = "a"\nversion = "1"\ngroups = ["main"]\nfiles = [{ hash = "sha256:00" }]'
+PIP_CONFIG = b"global.index-url='https://a:b@c.example/'\n:env:.find-links='/a\\n/b'\ndownload.no-index='1'"
 CDI = b"kind: nvidia.com/gpu\ncontainerEdits: {env: [A=1], mounts: [], hooks: [{args: ['a::b']}]}"
 
 
@@ -48,6 +50,9 @@ JOB_ENVIRONMENT = (
     Target("private-part", _private_part, lambda: [each["private"] for each in _private_vectors()]),
     Target("job-toml", _as_file("job.toml", read_settings), lambda: [SETTINGS]),
     Target("lock-file", lambda data: locked_requirements(data, "lock"), lambda: [LOCK]),
+    Target(
+        "pip-config", lambda data: PipSources.parse(data.decode(errors="replace")).uv_variables(), lambda: [PIP_CONFIG]
+    ),
     Target("job-secrets", lambda data: read_secrets(data, ["A"]), lambda: [write_secrets({"A": Secret(b"1", True)})]),
     Target("image-config", ImageConfig.parse, lambda: [image_config([b""], Env=["A=1"], Cmd=["sh"], WorkingDir="/")]),
     Target(

@@ -156,19 +156,19 @@ def test_markers_are_those_of_the_workers_python(folder, index):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("named_by", ["pip", "uv", "the requirements"])
+@pytest.mark.parametrize("named_by", ["pip", "uv", "uv.toml", "the requirements"])
 def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path, monkeypatch, named_by):
     wheel(tmp_path / "private/in-house", "in_house", {})
 
     class Index(SimpleHTTPRequestHandler):
         def send_head(self):
-            if self.headers["Authorization"] == "Basic " + base64.b64encode(b"alice:secret").decode():
+            if self.headers["Authorization"] == "Basic " + base64.b64encode(b"alice:se/cret").decode():
                 return super().send_head()
             return self.send_error(401)
 
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(Index, directory=tmp_path / "private")) as server:
         threading.Thread(target=server.serve_forever).start()
-        url = f"http://alice:secret@127.0.0.1:{server.server_port}/"
+        url = f"http://alice:se%2Fcret@127.0.0.1:{server.server_port}/"
         first_line = f"--index-url {url}" if named_by == "the requirements" else ""
         for name in [name for name in os.environ if name.startswith(("PIP_", "UV_"))]:
             monkeypatch.delenv(name)
@@ -177,6 +177,8 @@ def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path
         monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path / "missing"))
         if named_by == "uv":
             monkeypatch.setenv("UV_INDEX_URL", url)
+        if named_by == "uv.toml":
+            write(folder, {"uv.toml": f'index-url = "{url}"'})
         monkeypatch.setenv("PIP_INDEX_URL", url if named_by == "pip" else f"{url}empty/")
         monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
         write(folder, {"requirements.txt": f"{first_line}\nin-house", "job.toml": 'python = "3.12"'})

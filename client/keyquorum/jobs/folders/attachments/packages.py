@@ -196,7 +196,7 @@ def _pin(source: Path, target: Target, pinned: Path) -> Path | None:
         f"--python-platform={target.architecture}-manylinux_2_{_GLIBC_MINOR}",
         *("--emit-index-url", "--emit-find-links", "--no-annotate", *(["--no-deps"] if hashed else [])),
         *sources.uv_options(),
-        variables=sources.uv_variables(),
+        environment=sources.uv_variables() | child_environment(),
     )
     compiled = sources.without_own(compiled)
     pinned.write_text(_with_hashes(compiled, given.read_text("utf-8-sig")) if hashed else compiled, "utf-8")
@@ -206,15 +206,19 @@ def _pin(source: Path, target: Target, pinned: Path) -> Path | None:
 def _sources_for(uv: str, source: Path, requirements: Path) -> PipSources:
     """pip's sources, unless the requirements name an index or the owner has configured sources for uv."""
     files = (data for data in _inputs(requirements, {requirements}) if isinstance(data, bytes))
-    if any(map(_NAMES_INDEX.search, files)):
-        return PipSources({})
-    # For no requirements, uv prints only its own sources.
-    shown = "--no-header", "--emit-index-url", "--emit-find-links"
-    own = _run(source, uv, "pip", "compile", "-", f"--python={sys.executable}", *shown)
-    if own.split() != ["--index-url", "https://pypi.org/simple"]:
+    if any(map(_NAMES_INDEX.search, files)) or _has_own_sources(uv, source):
         return PipSources({})
     # The verbosity cancels any setting "quiet", with which pip would list nothing.
     return PipSources.parse(_run(source, sys.executable, "-I", "-m", "pip", "config", "list", "-vvv"))
+
+
+def _has_own_sources(uv: str, source: Path) -> bool:
+    """Whether the owner's settings change where uv looks. Without requirements, uv prints only its sources."""
+    options = f"--python={sys.executable}", "--no-header", "--emit-index-url", "--emit-find-links"
+    command = uv, "pip", "compile", "-", *options
+    without_settings = {name: value for name, value in child_environment().items() if not name.startswith("UV_")}
+    defaults = _run(source, *command, "--no-config", "--no-cache", environment=without_settings)
+    return _run(source, *command) != defaults
 
 
 def _with_hashes(compiled: str, given: str) -> str:
@@ -237,15 +241,15 @@ def _run(
     source: Path,
     *command: str,
     said: Callable[[str], None] = lambda line: None,
-    variables: Mapping[str, str] | None = None,
+    environment: Mapping[str, str] | None = None,
 ) -> str:
-    """The command's output. ``said`` gets each line of it at once. The owner's variables override ``variables``."""
+    """The command's output. ``said`` gets each line of it at once. By default, it has the owner's variables."""
     output = []
     with tempfile.TemporaryFile() as errors:
         with subprocess.Popen(
             command,
             cwd=source.parent,
-            env={**(variables or {}), **child_environment()},
+            env=child_environment() if environment is None else environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=errors,

@@ -5,7 +5,10 @@ from __future__ import annotations
 import ast
 import os
 import re
+from contextlib import suppress
 from dataclasses import dataclass
+
+from keyquorum_core.errors import MalformedError, Reason
 
 _SECTIONS = ("global", "download", ":env:")  # the last one wins
 _VARIABLES = {
@@ -17,6 +20,7 @@ _VARIABLES = {
     "client-cert": "SSL_CLIENT_CERT",
 }
 _SOURCES = ("index-url", "extra-index-url", "find-links")
+_STRING_LITERAL = re.compile(r"""(['"])(?:(?!\1)[^\\]|\\[\\'nrtxuU])*\1""")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -27,9 +31,9 @@ class PipSources:
 
     @classmethod
     def parse(cls, listing: str) -> PipSources:
-        """Read the output of ``pip config list``."""
+        """Read the output of ``pip config list``. Raises :class:`MalformedError`."""
         lines = (re.findall(rf"(?m)^{section}\.([\w-]+)=(['\"].*)$", listing) for section in _SECTIONS)
-        return cls({name: ast.literal_eval(value) for section in lines for name, value in section})
+        return cls({name: _unquote(name, value) for section in lines for name, value in section})
 
     def uv_options(self) -> list[str]:
         has_no_index = self.settings.get("no-index", "").lower() in ("1", "true", "yes", "on")
@@ -51,3 +55,11 @@ class PipSources:
         """Remove the lines in which uv repeats one of pip's settings, which pip knows anyway."""
         own = {f"--{name} {url.rstrip('/')}" for name in _SOURCES for url in self.settings.get(name, "").split()}
         return "".join(line for line in compiled.splitlines(keepends=True) if line.strip().rstrip("/") not in own)
+
+
+def _unquote(name: str, quoted: str) -> str:
+    """pip prints each value as a string literal. The error leaves the value out, because it can contain a password."""
+    if _STRING_LITERAL.fullmatch(quoted):
+        with suppress(SyntaxError, ValueError):
+            return str(ast.literal_eval(quoted))
+    raise MalformedError(Reason.MALFORMED, "`pip config list` has printed a setting that cannot be read", actual=name)
