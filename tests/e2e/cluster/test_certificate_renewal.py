@@ -62,7 +62,8 @@ def test_both_ends_name_a_callers_expired_certificate(site):
     site.go_to(370)
     site.cluster.coordinator.popen.send_signal(signal.SIGHUP)
     assert "alice-cert.pem of owner alice has expired" in site.client("job", "list", status=1)["error"]["message"]
-    assert "owner alice EXPIRED" in str(site.coordinator("status")["warnings"])
+    status = site.coordinator("status", status=1)  # the policy has expired too
+    assert "owner alice EXPIRED" in str(status["warnings"])
     site.cluster.worker.launch()
     eventually(lambda: "of worker gpu-1 has expired" in site.cluster.worker.log.read_text(), "the worker says why", 90)
     site.issue_certificate("owner", "alice")

@@ -10,6 +10,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -163,7 +164,9 @@ def test_a_ledger_whose_leaves_are_lost_is_continued_as_the_manual_says(tmp_path
             copies.unlink()
 
         cluster.start()
-        eventually(lambda: site.coordinator("status")["ledger"]["state"] == "behind", "it knows that it is old", 60)
+        ask = partial(site.coordinator, "status")
+        eventually(lambda: ask(status=None)["ledger"]["state"] == "behind", "it knows that it is old", 60)
+        assert ask(status=1)["state"] == "failing"
         assert "ledger restore" in site.client("cluster", "status", status=1)["ledger"]["problem"]
         cluster.stop()
         site.coordinator("ledger", "continue")

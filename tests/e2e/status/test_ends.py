@@ -110,7 +110,7 @@ def test_a_custodian_that_was_off_beyond_its_roster_and_its_documents_comes_back
     site.go_to(340)
     site.restart(site.cluster.coordinator, *others)
     site.client("job", "list")  # certificates are renewed when they are used
-    eventually(lambda: "vouched" in site.findings("ch-1"), "two of three cannot decide for so long", 90)
+    eventually(lambda: "cosigned" in site.findings("ch-1"), "two of three cannot decide for so long", 90)
     site.go_to(370)
     site.restart(late)
     site.settle()
