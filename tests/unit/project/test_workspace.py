@@ -63,6 +63,13 @@ def test_all_distributions_have_the_same_version() -> None:
     assert all(text.endswith(f"=={keyquorum.__version__}") for text in needed)
 
 
+def test_each_distribution_links_to_the_one_readme_and_licence() -> None:
+    """Some editors replace a link with a copy, which then becomes outdated in the wheel."""
+    for project in (*ROOT.glob("*/pyproject.toml"), *ROOT.glob("deploy/*/pyproject.toml")):
+        for name in ("README.md", "LICENSE"):
+            assert project.with_name(name).resolve() == ROOT / name
+
+
 CLOCKS_AND_FILES = {"now", "utcnow", "today", "open"}
 
 
