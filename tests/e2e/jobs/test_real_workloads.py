@@ -24,11 +24,12 @@ pytestmark = [
 EXAMPLES = Path(__file__).parents[3] / "examples"
 TORCH = """
     import torch, torch.distributed as group
-    group.init_process_group("gloo")
-    total = sum(batch.sum() for batch in torch.utils.data.DataLoader(torch.arange(7), 2, num_workers=2))
-    group.all_reduce(total)
-    print(f"answer {total.item()}")
-    group.destroy_process_group()
+    if __name__ == "__main__":  # each process of the loader imports this file
+        group.init_process_group("gloo")
+        total = sum(batch.sum() for batch in torch.utils.data.DataLoader(torch.arange(7), 2, num_workers=2))
+        group.all_reduce(total)
+        print(f"answer {total.item()}")
+        group.destroy_process_group()
     """
 MPI = """
     import numpy
