@@ -28,7 +28,9 @@ def exchange(text):
 @pytest.fixture(scope="module")
 def second(running, tmp_path_factory):
     with running.connect() as client:
-        client.key_create(KEY, policy=keyquorum.KeyPolicy(lease_seconds=60, reattest_seconds=6))
+        existing = client.keys()  # several modules can share the cluster
+        if all(key.key_id != KEY for key in existing):
+            client.key_create(KEY, policy=keyquorum.KeyPolicy(lease_seconds=60, reattest_seconds=6))
     with other_worker(running, tmp_path_factory.mktemp("second")) as worker:
         if "nodes" not in worker_features(running):
             pytest.skip("this machine cannot make a job's private network")
