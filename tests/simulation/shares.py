@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import json
+import math
 import sqlite3
 from collections import Counter, defaultdict
 from contextlib import closing
@@ -24,6 +25,8 @@ class Shares:
         self.violations = []
         self.counts = Counter()
         """By custodian."""
+        self.forked_at = {}
+        """For each custodian in the second branch of a fork, when that branch has left the story."""
         self._model = model
         self._is_a_lie = is_a_lie
         self._requests = defaultdict(list)
@@ -63,9 +66,10 @@ class Shares:
                     self._check_job(custodian, job)
 
     def _check_job(self, custodian, job):
-        """A release that began before the job's end may still be answered."""
+        """A release that began before the job's end may still be answered, and so may one in an earlier fork."""
+        informed_until = min(self._asked_at[job.id], self.forked_at.get(custodian, math.inf))
         for how, ended_at in (("revoked", job.revoked_at), ("cancelled", job.cancelled_at)):
-            if ended_at is not None and self._asked_at[job.id] > ended_at:
+            if ended_at is not None and informed_until > ended_at:
                 self._report(Invariant.REVOKED, f"{custodian} sent a share for the {how} job {job.name}")
 
     def _report(self, *details):

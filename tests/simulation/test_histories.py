@@ -191,7 +191,7 @@ def test_overlapping_changes_undo_nothing_that_was_acknowledged(simulate):
 
 @pytest.mark.parametrize("kind", ["2-of-3", pytest.param("3-of-5", marks=pytest.mark.soak)])
 def test_a_fork_gives_no_new_right_and_serves_only_for_a_while(simulate, kind):
-    story = f"{kind}; fork_ledger; revoke_service v0; heal"
+    story = f"{kind}; submit alice k0 now j1; fork_ledger; revoke_job j1; revoke_service v0; heal"
     told, _, audit = simulate("--story", story).partition("The story has ended")
     assert "The second branch runs -> ok" in told
     assert re.search(r"LEDGER_PROOF|has proof of a fork", told), told

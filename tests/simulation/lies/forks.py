@@ -50,6 +50,7 @@ class Fork:
         back_up(history, self._misled)
         history.faults.add(("fork", COORDINATOR))
         self._stop()
+        self._began = clock.now
         self._leaves = history.shares.exchange_leaves(None)
         self._asker = max(OWNERS, key=history.model.stands)
         self._epoch = history.model.things["k0"].newest
@@ -63,6 +64,7 @@ class Fork:
         """Runs the second branch, and returns to the first. The misled custodians then count as lost."""
         history = self._history
         self._switch()
+        history.shares.forked_at = dict.fromkeys((*self._corrupt, *self._misled), self._began)
         for name in self._misled:
             settings = Path(name, "custodian.toml")
             settings.write_text(
@@ -90,6 +92,7 @@ class Fork:
 
         history.narrate("The first branch goes on")
         self._switch()
+        history.shares.forked_at = {}
         for name in self._twins:
             shutil.rmtree(f"twin-{name}")
         destroy(history, self._misled)
