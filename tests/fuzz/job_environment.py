@@ -32,6 +32,10 @@ def _as_file(name, read):
     return parse
 
 
+def _pip_settings(data):
+    return PipSources.parse(data.decode(errors="replace")).uv_environment({}, Path())
+
+
 def _private_part(data):
     """The manifest names whatever part it gets, as that of a hostile owner would."""
     return reveal(replace(_private_manifest(), subjects=(Subject(PRIVATE, hashlib.sha256(data).hexdigest()),)), data)
@@ -50,9 +54,7 @@ JOB_ENVIRONMENT = (
     Target("private-part", _private_part, lambda: [each["private"] for each in _private_vectors()]),
     Target("job-toml", _as_file("job.toml", read_settings), lambda: [SETTINGS]),
     Target("lock-file", lambda data: locked_requirements(data, "lock"), lambda: [LOCK]),
-    Target(
-        "pip-config", lambda data: PipSources.parse(data.decode(errors="replace")).uv_variables(), lambda: [PIP_CONFIG]
-    ),
+    Target("pip-config", _pip_settings, lambda: [PIP_CONFIG]),
     Target("job-secrets", lambda data: read_secrets(data, ["A"]), lambda: [write_secrets({"A": Secret(b"1", True)})]),
     Target("image-config", ImageConfig.parse, lambda: [image_config([b""], Env=["A=1"], Cmd=["sh"], WorkingDir="/")]),
     Target(

@@ -17,6 +17,7 @@ import pytest
 import keyquorum
 from keyquorum.jobs.folders import settings as members
 from keyquorum.jobs.folders.attachments.packages import Target, wheels_for
+from keyquorum.jobs.folders.attachments.pip_sources import PipSources
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum_core.encoding.setting_fields import declared
 from keyquorum_core.errors import KeyquorumError
@@ -174,6 +175,7 @@ def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path
             monkeypatch.delenv(name)
         monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
         monkeypatch.setenv("PIP_QUIET", "1")
+        monkeypatch.setenv("PIP_LOG", str(tmp_path / "pip.log"))
         monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path / "missing"))
         if named_by == "uv":
             monkeypatch.setenv("UV_INDEX_URL", url)
@@ -186,6 +188,19 @@ def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path
             assert packages(folder) == ["in_house-1.0"]
         finally:
             server.shutdown()
+    assert "cret" not in (tmp_path / "pip.log").read_text()
+
+
+def test_uv_gets_the_proxy_and_the_folders_that_pip_would_use(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(write(tmp_path / "home", {"wheels/a": ""})))
+    job = write(tmp_path / "job", {"local/a": ""})
+    settings = {"find-links": "~/wheels\nlocal\nmissing", "cert": "~/ca.pem", "proxy": "http://proxy.example:3128"}
+    sources = PipSources.parse("".join(f"global.{name}={value!r}\n" for name, value in settings.items()))
+    environment = sources.uv_environment({"UV_FIND_LINKS": "", "HTTP_PROXY": "http://own.example"}, job)
+    assert environment["UV_FIND_LINKS"] == f"{tmp_path}/home/wheels,local"
+    assert environment["SSL_CERT_FILE"] == f"{tmp_path}/home/ca.pem"
+    assert environment["HTTPS_PROXY"] == "http://proxy.example:3128"
+    assert environment["HTTP_PROXY"] == "http://own.example"
 
 
 PYLOCK = 'lock-version = "1.0"\n[[packages]]\nname = "grid"\nversion = "1.0"\nwheels = [{ hashes = { sha256 = "%s" } }]'

@@ -42,6 +42,7 @@ _DOWNLOADING = re.compile(
     r"\s*(?:Downloading|Using cached|Processing) (?:\S*/)?([\w.+!%-]+\.whl(?: \([\w. ]+\))?)(?:\s|$)"
 )
 _NAMES_INDEX = re.compile(rb"(?m)^\s*(-i|--index-url)\b")
+_SOURCE_LINE = re.compile(r"(?m)^--(?:index-url|extra-index-url|find-links|no-index).*")
 _MAIN_GROUPS = frozenset({"main", "default"})
 _NO_WHEELS = frozenset({"directory", "vcs", "archive", "git", "path", "url"})
 
@@ -196,7 +197,7 @@ def _pin(source: Path, target: Target, pinned: Path) -> Path | None:
         f"--python-platform={target.architecture}-manylinux_2_{_GLIBC_MINOR}",
         *("--emit-index-url", "--emit-find-links", "--no-annotate", *(["--no-deps"] if hashed else [])),
         *sources.uv_options(),
-        environment=sources.uv_variables() | child_environment(),
+        environment=sources.uv_environment(child_environment(), source.parent),
     )
     compiled = sources.without_own(compiled)
     pinned.write_text(_with_hashes(compiled, given.read_text("utf-8-sig")) if hashed else compiled, "utf-8")
@@ -208,8 +209,10 @@ def _sources_for(uv: str, source: Path, requirements: Path) -> PipSources:
     files = (data for data in _inputs(requirements, {requirements}) if isinstance(data, bytes))
     if any(map(_NAMES_INDEX.search, files)) or _has_own_sources(uv, source):
         return PipSources({})
-    # The verbosity cancels any setting "quiet", with which pip would list nothing.
-    return PipSources.parse(_run(source, sys.executable, "-I", "-m", "pip", "config", "list", "-vvv"))
+    # The verbosity cancels any setting "quiet", with which pip would list nothing. The list contains passwords, so
+    # it must not reach the owner's log file.
+    command = sys.executable, "-I", "-m", "pip", "config", "list", "-vvv", f"--log={os.devnull}"
+    return PipSources.parse(_run(source, *command))
 
 
 def _has_own_sources(uv: str, source: Path) -> bool:
@@ -218,7 +221,7 @@ def _has_own_sources(uv: str, source: Path) -> bool:
     command = uv, "pip", "compile", "-", *options
     without_settings = {name: value for name, value in child_environment().items() if not name.startswith("UV_")}
     defaults = _run(source, *command, "--no-config", "--no-cache", environment=without_settings)
-    return _run(source, *command) != defaults
+    return _SOURCE_LINE.findall(_run(source, *command)) != _SOURCE_LINE.findall(defaults)
 
 
 def _with_hashes(compiled: str, given: str) -> str:
