@@ -26,7 +26,7 @@ class Shares:
         self.counts = Counter()
         """By custodian."""
         self.forked_at = {}
-        """For each custodian in the second branch of a fork, when that branch has left the story."""
+        """The time at which the ledger forked, for each custodian that may still serve the rights of that time."""
         self._model = model
         self._is_a_lie = is_a_lie
         self._requests = defaultdict(list)

@@ -76,6 +76,7 @@ class Fork:
         self._try_a_new_right()
 
         clock.now += 2 * _DECISION_AGE
+        history.shares.forked_at = dict.fromkeys(self._corrupt, self._began)
         clock.run(3)
         history.narrate("No commit quorum has cosigned it for too long")
         if self._releases_a_share():
