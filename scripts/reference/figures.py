@@ -16,6 +16,7 @@ from scripts.reference.markdown import ROOT, table, with_table
 Row = Sequence[str]
 _SOURCE = "scripts/reference/figures.py"
 _RELEASE_RATE = "capacity/renewal/16_at_a_time/coordinator/per_second"
+_ROUND_TRIP_NOISE = 0.25
 
 
 @dataclass(frozen=True)
@@ -115,6 +116,27 @@ def _commands() -> str:
     return _beside("comparison", {what: f"peers/{name}" for what, name in rows.items()})
 
 
+def _round_trips() -> str:
+    def cells(what: str, name: str) -> Row:
+        figures = _get(f"round-trips/{name}")
+        counts = figures["to_coordinator"], figures["to_custodians"]
+        limits = (Target(target + _ROUND_TRIP_NOISE) for target in figures["target"])
+        shown = (limit.cells(count, "")[0] for limit, count in zip(limits, counts, strict=True))
+        return what, *shown, " + ".join(f"{target:g}" for target in figures["target"])
+
+    calls = {
+        "decrypt a secret": "decrypt",
+        "the same in a new client": "decrypt_in_new_client",
+        "an empty job, until its verified result": "job",
+        "the same job in a new client": "job_in_new_client",
+        "start an executor, call it once, and close it": "executor",
+        "encrypt and push a small file": "encrypt_and_push",
+        "create a grant": "grant",
+    }
+    columns = "", "caller to coordinator", "coordinator to custodians", "target"
+    return table(columns, [cells(what, name) for what, name in calls.items()])
+
+
 def _executors() -> str:
     rows = {
         "an empty call": "executor/empty_call",
@@ -122,8 +144,7 @@ def _executors() -> str:
         "an array of 100 MiB, there and back": "executor/array_of_100_mib_and_back",
         "a data frame of 100 MiB, there and back": "executor/data_frame_of_100_mib_and_back",
     }
-    measured = {what: path for what, path in rows.items() if path.removeprefix("executor/") in _get("executor")}
-    return _beside("Dask", measured)
+    return _beside("Dask", rows)
 
 
 def _long_loops() -> str:
@@ -142,6 +163,12 @@ def _jobs() -> str:
         _row("start with cached packages", _get("job-start/packages/start_s"), "s", Target(1.5)),
         _row("start in a cached image", _get("job-start/image/start_s"), "s", Target(1.5)),
         _row("time added by 50,000 files", _get("job-start/files/added_s"), "s"),
+        _row(
+            "the same, relative to `tar` and age",
+            _get("job-start/files/ratio"),
+            "",
+            Target(_get("job-start/files/target")),
+        ),
         _row(
             "an all-reduce's time, relative to plain WireGuard",
             _get("nodes/job_over_wireguard/median"),
@@ -315,6 +342,7 @@ _PAGES = {
     "docs/performance.md": (
         _run,
         _commands,
+        _round_trips,
         _executors,
         _long_loops,
         _jobs,
