@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
@@ -44,6 +45,13 @@ def index(tmp_path, monkeypatch):
 
 def packages(folder):
     return [file.name.split("/")[2] for file in read_folder(folder).files if file.name.startswith("~keyquorum/")]
+
+
+def files_with(content, folder):
+    for path in folder.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError):  # pip and uv remove their temporary files
+            if content in path.read_bytes():
+                yield path
 
 
 def test_submit_has_an_argument_for_each_member():
@@ -157,12 +165,14 @@ def test_markers_are_those_of_the_workers_python(folder, index):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("named_by", ["pip", "uv", "uv.toml", "the requirements"])
+@pytest.mark.parametrize("named_by", ["pip", "uv", "uv.toml", "the requirements", "a variable in them"])
 def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path, monkeypatch, named_by):
     wheel(tmp_path / "private/in-house", "in_house", {})
+    stored = set()
 
     class Index(SimpleHTTPRequestHandler):
         def send_head(self):
+            stored.update(files_with(b"Fcret", tmp_path / "cache"))
             if self.headers["Authorization"] == "Basic " + base64.b64encode(b"alice:se/cret").decode():
                 return super().send_head()
             return self.send_error(401)
@@ -170,7 +180,11 @@ def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(Index, directory=tmp_path / "private")) as server:
         threading.Thread(target=server.serve_forever).start()
         url = f"http://alice:se%2Fcret@127.0.0.1:{server.server_port}/"
-        first_line = f"--index-url {url}" if named_by == "the requirements" else ""
+        first_line = {
+            "the requirements": f"--index-url {url}",
+            "a variable in them": f"--index-url {url.replace('se%2Fcret', '${INDEX_TOKEN}')}",
+        }.get(named_by, "")
+        monkeypatch.setenv("INDEX_TOKEN", "se%2Fcret")
         for name in [name for name in os.environ if name.startswith(("PIP_", "UV_"))]:
             monkeypatch.delenv(name)
         monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
@@ -188,6 +202,7 @@ def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path
             assert packages(folder) == ["in_house-1.0"]
         finally:
             server.shutdown()
+    assert not stored | set(files_with(b"Fcret", tmp_path / "cache"))
     assert "cret" not in (tmp_path / "pip.log").read_text()
 
 

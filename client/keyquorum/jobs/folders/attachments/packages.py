@@ -24,6 +24,7 @@ from typing import Any
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.jobs.folders.attachments.cache import cache_folder
 from keyquorum.jobs.folders.attachments.file import FolderFile
+from keyquorum.jobs.folders.attachments.pinned_file import PinnedFile
 from keyquorum.jobs.folders.attachments.pip_sources import PipSources
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
@@ -114,7 +115,8 @@ def _download(source: Path, target: Target, resolve: bool, progress: ProgressCal
         wheels = Path(temporary, "wheels")
         wheels.mkdir()
         progress(Progress(Stage.PACKAGES, 0, 0, source.name, "resolving"))
-        pinned = _pin(source, target, Path(temporary, "pinned.txt"))
+        pinned = PinnedFile(Path(temporary, "pinned.txt"))
+        is_pinned = _pin(source, target, pinned)
         glibcs = [*(f"_2_{minor}" for minor in range(_GLIBC_MINOR, 4, -1)), "2014"]
         systems = [*(f"manylinux{each}" for each in glibcs), "linux"]
         report = _run(
@@ -122,9 +124,10 @@ def _download(source: Path, target: Target, resolve: bool, progress: ProgressCal
             *(sys.executable, "-I", "-m", "pip", "download", "--disable-pip-version-check", "--no-input"),
             *("--only-binary=:all:", f"--dest={wheels}", f"--python-version={target.python}"),
             *(f"--platform={system}_{target.architecture}" for system in systems),
-            *(() if resolve and pinned is None else ("--no-deps",)),
-            *("-r", str(pinned or source)),
+            *(() if resolve and not is_pinned else ("--no-deps",)),
+            *("-r", str(pinned.path if is_pinned else source)),
             said=_following(progress),
+            environment=pinned.environment,
         )
         _check_complete(report, wheels)
         try:
@@ -176,17 +179,16 @@ def _inputs(source: Path, seen: set[Path]) -> list[object]:
     return out
 
 
-def _pin(source: Path, target: Target, pinned: Path) -> Path | None:
-    """Write exact requirements to ``pinned``. Returns None if pip can resolve ``source`` by itself."""
+def _pin(source: Path, target: Target, pinned: PinnedFile) -> bool:
+    """Write exact requirements to ``pinned``. Returns false if pip can resolve ``source`` by itself."""
     locked = source.suffix in (".lock", ".toml")
     if source.name == "uv.lock":
-        exported = _run(source, _uv("uv.lock"), "export", "--frozen", "--no-dev", "--no-emit-project")
-        pinned.write_text(exported, "utf-8")
+        pinned.write(_run(source, _uv("uv.lock"), "export", "--frozen", "--no-dev", "--no-emit-project"))
     elif locked:
-        pinned.write_text("\n".join(locked_requirements(read_bytes(source, source.name), source.name)), "utf-8")
+        pinned.write("\n".join(locked_requirements(read_bytes(source, source.name), source.name)))
     if target == Target() and platform.system() == "Linux":
-        return pinned if locked else None
-    given = pinned if locked else source
+        return locked
+    given = pinned.path if locked else source
     hashed = b"--hash" in given.read_bytes()
     uv = _uv("a worker with another Python or system than this machine")
     sources = _sources_for(uv, source, given)
@@ -197,11 +199,11 @@ def _pin(source: Path, target: Target, pinned: Path) -> Path | None:
         f"--python-platform={target.architecture}-manylinux_2_{_GLIBC_MINOR}",
         *("--emit-index-url", "--emit-find-links", "--no-annotate", *(["--no-deps"] if hashed else [])),
         *sources.uv_options(),
-        environment=sources.uv_environment(child_environment(), source.parent),
+        environment=sources.uv_environment(pinned.environment, source.parent),
     )
     compiled = sources.without_own(compiled)
-    pinned.write_text(_with_hashes(compiled, given.read_text("utf-8-sig")) if hashed else compiled, "utf-8")
-    return pinned
+    pinned.write(_with_hashes(compiled, given.read_text("utf-8-sig")) if hashed else compiled)
+    return True
 
 
 def _sources_for(uv: str, source: Path, requirements: Path) -> PipSources:
