@@ -53,6 +53,22 @@ def test_short_calls_are_sent_ahead_up_to_a_limit(pool):
     assert len(lane.calls) == 1024
 
 
+@pytest.mark.parametrize(("seconds", "window"), [(1e-6, 1024), (1 / 128, 64)])
+def test_a_full_job_gets_short_calls_in_batches_and_is_never_idle(pool, seconds, window):
+    lane = pool.open_lane()
+    calls = added(pool, 3000)
+    batches = []
+    for call in calls:
+        assert lane.calls[0] is call
+        assert len(lane.calls) <= window
+        if lane.unsent:
+            batches.append(len(lane.unsent))
+        pool.answered(sent(lane), call, seconds, None, None)
+    assert batches[:2] == [1, window]
+    assert set(batches[2:-1]) == {window // 8}
+    assert pool.is_empty.is_set()
+
+
 def test_a_lost_call_fails_and_a_waiting_one_goes_to_the_next_job(pool, left):
     lane = pool.open_lane()
     first, waiting = added(pool, 2)

@@ -21,6 +21,8 @@ _AHEAD_SECONDS: Final = 0.5
 _AHEAD_CALLS: Final = 1024
 _AHEAD_BYTES: Final = 16 << 20
 """Calls that wait in a job must not use up the memory of the one that runs."""
+_REFILL_SHARE: Final = 8
+"""A full job gets more calls when it has answered an eighth of them, so that many short calls share a record."""
 
 
 @dataclass(eq=False, slots=True)
@@ -52,10 +54,17 @@ class AssignedCalls:
         self.closed = asyncio.Event()
         self.seconds = 0.0
         self.bytes = 0
+        self.answers_until_refill = 0
+        """It never exceeds the number of calls, so an idle job does not wait."""
 
     def has_room(self, call: PendingCall) -> bool:
+        if not self.is_connected or self.answers_until_refill:
+            return False
         is_light = self.seconds < _AHEAD_SECONDS and self.bytes + call.pickled.size <= _AHEAD_BYTES
-        return self.is_connected and (not self.calls or (is_light and len(self.calls) < _AHEAD_CALLS))
+        return not self.calls or (is_light and len(self.calls) < _AHEAD_CALLS)
+
+    def note_full(self) -> None:
+        self.answers_until_refill = self.answers_until_refill or len(self.calls) // _REFILL_SHARE
 
 
 class CallPool:
@@ -79,6 +88,8 @@ class CallPool:
         while waiting:
             lane = min((lane for lane in self.lanes if lane.has_room(waiting[0])), key=_load, default=None)
             if lane is None and not waiting[0].future.cancelled():
+                for full_lane in self.lanes:
+                    full_lane.note_full()
                 break
             call = waiting.popleft()
             if _begins(call) and lane is not None:
@@ -102,6 +113,7 @@ class CallPool:
         self, lane: AssignedCalls, call: PendingCall, seconds: float, value: Any, error: BaseException | None
     ) -> None:
         lane.calls.remove(call)
+        lane.answers_until_refill = max(0, lane.answers_until_refill - 1)
         lane.seconds = lane.seconds - call.expected_seconds if lane.calls else 0.0
         lane.bytes -= call.pickled.size
         if not call.is_stopped:
