@@ -27,7 +27,7 @@ from tests.support.lies.scenes import SCENES
 from tests.support.lies.scenes.common import Harmless, Resolving
 from tests.support.lies.scenes.excused import NO_SCENE
 from tests.support.lies.scenes.services import BY_ID
-from tests.support.lies.stage import CommandFailedError, Person, commands
+from tests.support.lies.stage import CommandFailedError, Person, commands, open_stage
 from tests.support.lies.trial import Trial, stage, stages
 
 __all__ = ["stage", "stages"]
@@ -139,7 +139,14 @@ def test_a_client_that_reports_only_its_first_part_is_found_out(stage, tmp_path,
     assert "part 1 is lost (DROP, without is-1), but it reports 'is committed,'" in faults
 
 
-def test_revoking_a_revoked_subject_voids_a_withheld_lift(stage, tmp_path):
+@pytest.fixture
+def own_stage(tmp_path_factory):
+    with open_stage(tmp_path_factory.mktemp("lies") / "local") as opened:
+        yield opened
+
+
+def test_revoking_a_revoked_subject_voids_a_withheld_lift(own_stage, tmp_path):
+    stage = own_stage  # the rejected list stays at the coordinator, so every later revocation would ask about it
     scene, me = SCENES["revoke worker"], Person(stage, "alice", "lifted", tmp_path)
     scene.prepare(me)
     with me.connected():
