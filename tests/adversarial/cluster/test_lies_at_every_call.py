@@ -141,12 +141,13 @@ def test_a_client_that_reports_only_its_first_part_is_found_out(stage, tmp_path,
 
 @pytest.fixture
 def own_stage(tmp_path_factory):
+    """A rejected list stays at the coordinator, so every later revocation in a shared cluster would ask about it."""
     with open_stage(tmp_path_factory.mktemp("lies") / "local") as opened:
         yield opened
 
 
 def test_revoking_a_revoked_subject_voids_a_withheld_lift(own_stage, tmp_path):
-    stage = own_stage  # the rejected list stays at the coordinator, so every later revocation would ask about it
+    stage = own_stage
     scene, me = SCENES["revoke worker"], Person(stage, "alice", "lifted", tmp_path)
     scene.prepare(me)
     with me.connected():

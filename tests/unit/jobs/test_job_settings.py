@@ -12,12 +12,14 @@ import threading
 from contextlib import suppress
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from string import Template
 
 import pytest
 
 import keyquorum
 from keyquorum.jobs.folders import settings as members
 from keyquorum.jobs.folders.attachments.packages import Target, wheels_for
+from keyquorum.jobs.folders.attachments.pinned_file import PinnedFile
 from keyquorum.jobs.folders.attachments.pip_sources import PipSources
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum_core.encoding.setting_fields import declared
@@ -204,6 +206,24 @@ def test_another_python_uses_the_owners_index_with_its_password(folder, tmp_path
             server.shutdown()
     assert not stored | set(files_with(b"Fcret", tmp_path / "cache"))
     assert "cret" not in (tmp_path / "pip.log").read_text()
+
+
+@pytest.mark.parametrize("login", ["hunter2", "alice:hunter2", "alice@example.com:hunter2", "alice:hunter2/a+b=="])
+def test_the_pinned_file_has_a_variable_in_place_of_a_login(tmp_path, login):
+    pinned = PinnedFile(tmp_path / "pinned.txt")
+    requirements = f"--index-url https://{login}@index.example/\ngrid @ file:///a@b/grid.whl\n"
+    pinned.write(requirements)
+    assert "hunter2" not in pinned.path.read_text()
+    assert Template(pinned.path.read_text()).substitute(pinned.environment) == requirements
+
+
+@pytest.mark.slow
+def test_an_error_omits_a_password_that_contains_a_slash(folder, index, monkeypatch):
+    monkeypatch.delenv("PIP_NO_INDEX")
+    write(folder, {"requirements.txt": "--index-url http://localhost:hunter2/a@localhost/\ngrid"})
+    with pytest.raises(KeyquorumError, match="Port could not") as refusal:
+        packages(folder)
+    assert "hunter2" not in str(refusal.value)
 
 
 def test_uv_gets_the_proxy_and_the_folders_that_pip_would_use(tmp_path, monkeypatch):

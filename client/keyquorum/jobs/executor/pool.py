@@ -22,7 +22,7 @@ _AHEAD_CALLS: Final = 1024
 _AHEAD_BYTES: Final = 16 << 20
 """Calls that wait in a job must not use up the memory of the one that runs."""
 _REFILL_SHARE: Final = 8
-"""A full job gets more calls when it has answered an eighth of them, so that many short calls share a record."""
+"""A full job gets more calls only after answering an eighth of those that it has, so short calls share a record."""
 
 
 @dataclass(eq=False, slots=True)
@@ -55,7 +55,7 @@ class AssignedCalls:
         self.seconds = 0.0
         self.bytes = 0
         self.answers_until_refill = 0
-        """It never exceeds the number of calls, so an idle job does not wait."""
+        """How many calls a full job must answer before it gets more. It never exceeds the number of its calls."""
 
     def has_room(self, call: PendingCall) -> bool:
         if not self.is_connected or self.answers_until_refill:

@@ -44,6 +44,8 @@ _DOWNLOADING = re.compile(
 )
 _NAMES_INDEX = re.compile(rb"(?m)^\s*(-i|--index-url)\b")
 _SOURCE_LINE = re.compile(r"(?m)^--(?:index-url|extra-index-url|find-links|no-index).*")
+_LEFT_OUT = re.compile(r" \(from versions: .*?\)|(?<=://)\S*@|(?<=be cast to integer value) as \S+")
+"""Errors omit lists of versions, logins, and the part of a password before a slash, which pip takes for a port."""
 _MAIN_GROUPS = frozenset({"main", "default"})
 _NO_WHEELS = frozenset({"directory", "vcs", "archive", "git", "path", "url"})
 
@@ -271,7 +273,7 @@ def _run(
         raise RefusedError(
             Reason.BUNDLE,
             f"the packages of {source.name} cannot be found",
-            actual=re.sub(r" \(from versions: .*?\)|(?<=://)\S*@", "", " ".join(lines))[-600:],
+            actual=_LEFT_OUT.sub("", " ".join(lines))[-600:],
             next_step=f"{_BUILD} To use only the worker's packages, set packages = false in job.toml.",
         )
     return "".join(output)

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from keyquorum_runtime.system.children import child_environment
 
-_LOGIN = re.compile(r"(?<=://)[^\s/]+(?=@)")
+_LOGIN = re.compile(r"(?<=://)(?<!file://)\S+(?=@)")
+"""A pasted password can contain a slash. Matching more than the login is harmless, because the same text comes back."""
 _VARIABLE = re.compile(r"\$\{([A-Z0-9_]+)\}")
 
 
