@@ -5,6 +5,7 @@
 - ``secrets``: reads the values of secrets
 - ``cache``: what is kept on this machine for the next job
 - ``packages``: finds, downloads and caches wheels
+- ``pinned_file``: the temporary file with the pinned requirements, which contains no passwords
 - ``pip_sources``: makes uv use the indexes that pip uses
 - ``pins``: reads pinned requirements without resolving them
 - ``image``: reads a container image
