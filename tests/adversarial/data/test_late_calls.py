@@ -43,11 +43,12 @@ async def test_a_write_that_is_stored_during_complete_damages_nothing(store, mon
     await store.Write(pieces(0, REAL))
     step, reached, completed = getattr(Objects, slow), threading.Event(), threading.Event()
 
-    def delayed(*given):
-        if not reached.is_set():
+    def delayed(objects, paths, *content):
+        is_block = f"data/{HEADER.digest}/" in str(paths)  # the coordinator also writes records in the background
+        if is_block and not reached.is_set():
             reached.set()
             completed.wait(10)
-        step(*given)
+        step(objects, paths, *content)
 
     monkeypatch.setattr(Objects, slow, delayed)
     late = store.Write(pieces(index, FALSE[:32] if index else FALSE))
