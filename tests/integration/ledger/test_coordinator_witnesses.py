@@ -13,7 +13,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keyquorum.cluster.ledger.own_witness import create_witness, open_witness, parse_log_keys
+from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing import round as rounds
+from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_core.entries.types import AlarmEntry, parse_ledger_entry
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.tiles import EntryBundle, decode_bundle
@@ -35,6 +38,7 @@ from tests.support.ledger import MemoryLog
 from tests.support.logs.witnesses import outcomes
 from tests.support.scenes.ceremony_scene import CeremonyScene
 from tests.support.scenes.coordinator import Owner, Running, submit
+from tests.support.scenes.ledger_log import make_log
 from tests.support.scenes.lost_operators import next_roster as roster_with_operators
 
 __all__ = ["running_cluster", "scene"]
@@ -292,31 +296,31 @@ def cosigners(trust: LogTrust, note: bytes) -> set[str]:
 # -- two streams -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path, monkeypatch):
-    """The second stream may be the first over which the custodian hears of that checkpoint."""
+async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path):
+    """The second stream may be the first over which the custodian hears of that checkpoint.
 
-    def stall(custodian: FakeCustodian) -> None:
-        custodian.behaviour.stall = custodian.id == "jp-1"
+    No coordinator runs here, because any of its background commits could bring the checkpoint before the request does.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        committee = await FakeCommittee.start()
+        stack.push_async_callback(committee.stop)
+        stalled = committee.custodians["jp-1"]
+        stalled.behaviour.stall = True
+        sequencer = Sequencer(make_log(tmp_path)[1])
+        stack.push_async_callback(sequencer.close)
+        fanout = await stack.enter_async_context(Fanout(committee.roster, committee.coordinator, deadline=60))
+        await fanout.links["jp-1"].first_stream.wait()
 
-    committee = await FakeCommittee.start(stall)
-    running = await Running.start(tmp_path / "coordinator", committee)
-    try:
-        alice = running.caller("owner", "alice")
-        job, manifest = Owner().manifest()
-        await alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
-        await running.server.witnesses._ready.wait()
-        # The roster's commit, or a later round of cosigning, could bring the checkpoint before the request does.
-        await running.server.changes.rosters_entered.wait()
-        monkeypatch.setattr(running.server.witnesses, "_round", AsyncMock(return_value=True))
-        events = await alice.open(job)
-        assert outcomes(events) == dict.fromkeys(committee.custodians, "share")
-        first, hedged = committee.custodians["jp-1"].requests
-        assert hedged.HasField("update")
+        entry = await sequencer.append(b"a release", b"1")
+        request = custodian_pb.ReleaseRequest(leaf=b"a release")
+        async with await Witnesses(sequencer, fanout).release(entry, request) as asked:
+            shares = {arrival.custodian async for arrival in asked if arrival.answer.HasField("share")}
+
+        assert shares == set(committee.custodians)
+        first, hedged = stalled.requests
         assert hedged == first
-        assert TlogProof.parse(events[0].leaf_proof).index == first.leaf_index
-    finally:
-        await running.stop()
-        await committee.stop()
+        assert hedged.update.checkpoint == entry.checkpoint.encode()
+        assert list(hedged.update.leaves) == [b"a release"]
 
 
 async def test_a_slow_custodian_delays_no_proof_and_its_cosignature_still_counts(scene, monkeypatch):
