@@ -79,6 +79,12 @@ def case(changes, *alerts, base=HEALTHY, interval="1m", at="30m"):
     return {"interval": interval, "input_series": series, "promql_expr_test": [firing]}
 
 
+def run_cases(folder, tests, evaluation_interval):
+    document = {"rule_files": [str(FILE)], "evaluation_interval": evaluation_interval, "tests": tests}
+    (folder / "tests.yaml").write_text(yaml.safe_dump(document))
+    assert "SUCCESS" in tool("promtool", "test", "rules", folder / "tests.yaml").stdout
+
+
 def test_each_fault_fires_its_alert_and_no_other(tmp_path):
     assert {f"Keyquorum{each[3]}" for each in CASES + BACKUP_CASES} == {rule["alert"] for rule in RULES}
     sealed = {CU + name: ZERO for name in ("serving", "window", "ledger_witnessed")} | {CU + "sealed": ONE}
@@ -87,11 +93,15 @@ def test_each_fault_fires_its_alert_and_no_other(tmp_path):
     tests.append(case(consequences, "SomethingCannotBeReleased"))
     tests.append(case(consequences | {CO + "store_works": ZERO}, "StoreFails"))
     tests.append(case({CO + "store_works": "1+0x29 0"}))  # one failed probe pages no one
+    run_cases(tmp_path, tests, "1m")
+
+
+def test_a_backup_that_is_missing_for_a_day_fires_its_alert(tmp_path):
     after_a_day = {"base": {}, "interval": "5m", "at": "27h"}
+    tests = []
     for series, healthy, faulty, alert in BACKUP_CASES:
         tests += [case({series: healthy}, **after_a_day), case({series: faulty}, alert, **after_a_day)]
-    (tmp_path / "tests.yaml").write_text(yaml.safe_dump({"rule_files": [str(FILE)], "tests": tests}))
-    assert "SUCCESS" in tool("promtool", "test", "rules", tmp_path / "tests.yaml").stdout
+    run_cases(tmp_path, tests, "20m")  # promtool evaluates every rule at each step of the 27 hours
 
 
 def test_each_alert_names_a_part_of_the_manual():
