@@ -42,7 +42,7 @@ def test_a_cluster_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
         mixed.decrypt(sealed)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "order",
     [(("ch-1",), ("de-1", "is-1")), (("coordinator",), ("is-1",))],
