@@ -95,7 +95,7 @@ async def keep_copy(
     """From the first backup on, write the copy whenever a file changes. Runs until it is cancelled.
 
     It writes only while ``is_live``. A restore prefers the copy to the backup, so a replaced coordinator that starts
-    again, or a rehearsal that reaches no custodian, must not put its own files there."""
+    again must not put its own files there."""
     copied: Sequence[tuple[Path, Stamp]] = ()
     with suppress(KeyquorumError):  # the loop repeats it, and reports the error
         await stored(_take_withdrawals, config, objects)

@@ -126,8 +126,15 @@ class CatchingUp:
             found["lost"] = lost
         return found
 
+    def suspend(self) -> None:
+        """Consider the database old until :meth:`run` starts, because another coordinator may write meanwhile."""
+        self._records.caught_up = None
+        self._caught_up.clear()
+        self._trouble = "it first needs the custodians to confirm that no other coordinator is running"
+
     async def run(self) -> None:
         """Runs until it is cancelled."""
+        self._trouble = ""
         is_news = False
         look_at = 0.0
         while True:

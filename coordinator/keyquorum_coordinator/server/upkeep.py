@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Coroutine
 
 from keyquorum_coordinator.admin.drills.schedule import Schedule
 from keyquorum_coordinator.backup.create import last_backup
@@ -21,6 +21,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_runtime.readiness.findings import state_and_cause
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import keep_running
+from keyquorum_runtime.waiting import end_tasks
 
 _SWEEP_SECONDS = 1.0
 _HEADERS_SECONDS = 60.0
@@ -38,41 +39,57 @@ _log = logger()
 
 def loops(parts: CoordinatorParts) -> list[Coroutine[None, None, None]]:
     """Each runs until it is cancelled."""
-    bulletins = parts.config.path(parts.config.bulletins)
-
-    async def unless_standby[*Ts](loop: Callable[[*Ts], Awaitable[None]], *arguments: *Ts) -> None:
-        await parts.confirmation.may_work.wait()
-        await keep_running(loop, *arguments)
-
     return [
         keep_running(_open_ledger, parts),
         keep_running(parts.clock.run, parts.fanout),
         keep_running(parts.certificates.run),
         keep_running(_measure, parts),
         keep_running(_measure_health, parts),
-        unless_standby(parts.witnesses.run),
-        unless_standby(parts.independent.run),
-        unless_standby(parts.outbox.run),
-        unless_standby(parts.changes.run, parts.database, parts.trust.roster_envelope),
-        unless_standby(Announcements(parts.fanout, parts.outbox, clock=parts.clock).forever),
-        unless_standby(parts.storage.run),
-        unless_standby(parts.collateral.run),
-        unless_standby(_sweep, parts),
-        unless_standby(_forget_headers, parts),
-        unless_standby(_sweep_versions, parts),
-        unless_standby(parts.authority.run),
-        unless_standby(parts.catching_up.run),
-        unless_standby(parts.records.run),
-        unless_standby(parts.backfill.run),
-        unless_standby(
+        _work_unless_standby(parts),
+    ]
+
+
+async def _work_unless_standby(parts: CoordinatorParts) -> None:
+    """Run the loops that write, except while another coordinator may be using the store and the custodians."""
+    while True:
+        parts.catching_up.suspend()
+        await parts.confirmation.may_work.wait()
+        tasks = [asyncio.create_task(loop) for loop in _writing_loops(parts)]
+        try:
+            await parts.confirmation.must_pause.wait()
+        finally:
+            # A shutdown cancels this task repeatedly, and closes the database as soon as the task has ended.
+            while not all(task.done() for task in tasks):
+                with contextlib.suppress(asyncio.CancelledError):
+                    await end_tasks(tasks)
+
+
+def _writing_loops(parts: CoordinatorParts) -> list[Coroutine[None, None, None]]:
+    bulletins = parts.config.path(parts.config.bulletins)
+    return [
+        keep_running(parts.witnesses.run),
+        keep_running(parts.independent.run),
+        keep_running(parts.outbox.run),
+        keep_running(parts.changes.run, parts.database, parts.trust.roster_envelope),
+        keep_running(Announcements(parts.fanout, parts.outbox, clock=parts.clock).forever),
+        keep_running(parts.storage.run),
+        keep_running(parts.collateral.run),
+        keep_running(_sweep, parts),
+        keep_running(_forget_headers, parts),
+        keep_running(_sweep_versions, parts),
+        keep_running(parts.authority.run),
+        keep_running(parts.catching_up.run),
+        keep_running(parts.records.run),
+        keep_running(parts.backfill.run),
+        keep_running(
             keep_copy, parts.config, parts.objects, parts.clock, lambda: parts.confirmation.state == "current"
         ),
-        unless_standby(parts.job_requests.retention.run, parts.catching_up.wait),
-        unless_standby(_look_ahead, parts),
-        unless_standby(parts.withdrawals.relay),
-        unless_standby(parts.protocol.enter_folder, bulletins, parts.fanout.roster, parts.changes),
-        unless_standby(parts.sealing_keys.forever),
-        unless_standby(_resume, parts),
+        keep_running(parts.job_requests.retention.run, parts.catching_up.wait),
+        keep_running(_look_ahead, parts),
+        keep_running(parts.withdrawals.relay),
+        keep_running(parts.protocol.enter_folder, bulletins, parts.fanout.roster, parts.changes),
+        keep_running(parts.sealing_keys.forever),
+        keep_running(_resume, parts),
     ]
 
 

@@ -115,10 +115,11 @@ class NewestLogCheck:
         self.state: State = "asking"
         self.newest: SignedCheckpoint | None = None
         """The newest checkpoint with its cosignatures, while this log lacks leaves of it."""
-        self.looked = asyncio.Event()
-        """Set when all reachable custodians were asked once."""
         self.may_work = asyncio.Event()
-        """Set unless this may be a restored copy beside a live coordinator, whose store it must not touch."""
+        """Clear while the store may belong to another coordinator: in a restored one until the custodians have ruled
+        that out, and in any coordinator from ``standby`` until then."""
+        self.must_pause = asyncio.Event()
+        """Set from ``standby`` until :attr:`may_work` is set again."""
         if not is_from_backup:
             self.may_work.set()
         self._rival_seen_at = -math.inf
@@ -189,17 +190,26 @@ class NewestLogCheck:
         if self.state == "current" and not due and self._ledger.confirmed:
             return False
         await asyncio.gather(*(self._ask(link) for link in due))
-        if all(link.first_probe.is_set() for link in self._fanout.links.values()):
-            self.looked.set()
         if (rival := self._rival()) is not None:
             self._stand_by(rival)
             return False
-        links = self._fanout.links.values()
-        if self.looked.is_set() and all(link.id in self._asked for link in links if link.connected):
-            self.may_work.set()
+        if self._would_know_of_rival():
+            self._allow_work()
         return await self._decide(server)
 
+    def _would_know_of_rival(self) -> bool:
+        """Whether every quorum has a custodian that answered, and all connected custodians were asked."""
+        silent = self._fanout.links.keys() - self._known.keys()
+        is_question_due = any(self._fanout.links[name].connected for name in silent - self._asked)
+        return not is_question_due and not self._fanout.quorum.is_qualified(silent)
+
+    def _allow_work(self) -> None:
+        self.must_pause.clear()
+        self.may_work.set()
+
     def _stand_by(self, rival: KeyquorumError) -> None:
+        self.may_work.clear()
+        self.must_pause.set()
         self._stop("standby", rival)
         self._enough_since = 0.0
         if self._has_served:  # the other coordinator would otherwise stand by for this one after its next start
@@ -389,7 +399,7 @@ class NewestLogCheck:
 
     def _continue(self) -> None:
         self._sequencer.resume()
-        self.may_work.set()
+        self._allow_work()
         self._keep(None)
         self._is_from_backup = False
         self._has_served = True

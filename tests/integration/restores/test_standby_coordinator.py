@@ -1,0 +1,92 @@
+"""A restored copy and the original coordinator share one store, and only the one that custodians serve uses it."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+
+from keyquorum_coordinator.backup.create import create_backup
+from keyquorum_coordinator.backup.restore import Places, restore_backup
+from keyquorum_coordinator.config import CONFIG_NAME, load_config
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.manifest import sign_manifest
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.listeners.ports import choose_port
+from tests.support.bed.committee import found_committee
+from tests.support.bed.founding import found_ledger
+from tests.support.restores.ledger import Scene, eventually
+from tests.support.scenes.coordinator import make_folder, refusal
+
+pytestmark = pytest.mark.slow
+
+PASSPHRASE = "correct horse"
+
+
+@pytest.fixture
+async def original(tmp_path):
+    committee = found_committee(tmp_path / "custodians")
+    committee.leave_ledger_to_coordinator()
+    scene = Scene(committee, make_folder(tmp_path / "original", committee), None)
+    await scene.start_custodians()
+    async with scene.coordinator() as running:
+        await found_ledger(running)
+        await scene.release(running)
+    yield scene
+    await scene.stop_custodians()
+
+
+@pytest.fixture
+def copy(original, tmp_path):
+    backup, folder = tmp_path / "backup", tmp_path / "copy"
+    create_backup(original.config, backup, PASSPHRASE, 1000)
+    folder.mkdir()
+    with backup.open("rb") as source:
+        restore_backup(source, PASSPHRASE, folder, Places(str(original.config.directory)), anyway=False)
+    settings = folder / CONFIG_NAME
+    settings.write_text(settings.read_text().replace(original.config.listen, f"127.0.0.1:{choose_port()}"))
+    return Scene(original.committee, load_config(folder), None)
+
+
+def stored_files(scene):
+    folders = [scene.config.directory / name for name in ("artifacts", "ledger")]
+    return {path: path.stat().st_mtime_ns for folder in folders for path in folder.rglob("*")}
+
+
+async def job_states(running):
+    listed = await running.caller("owner", "alice").jobs.List(pb.ListJobsRequest())
+    return {job.job_id: job.state for job in listed.jobs}
+
+
+@pytest.mark.parametrize("reachable", [0, 1])
+@pytest.mark.sampled(1)
+async def test_a_copy_leaves_the_store_alone_until_enough_custodians_have_answered(original, copy, reachable):
+    for server in list(original.servers.values())[reachable:]:
+        await server.stop(0)
+    before = stored_files(original)
+
+    async with copy.coordinator("asking") as running:
+        refused = await refusal(running.caller("owner", "alice").jobs.List(pb.ListJobsRequest()))
+        assert refused.reason is Reason.UNAVAILABLE
+        assert "no other coordinator is running" in refused.actual
+        assert stored_files(original) == before
+
+        await original.stop_custodians()
+        await original.start_custodians()
+        await eventually(lambda: running.server.confirmation.state == "current")
+        assert len(await job_states(running)) == 1
+
+
+async def test_a_coordinator_that_stood_by_reads_the_jobs_of_the_other_before_it_serves(original, copy):
+    committee = original.committee
+    async with AsyncExitStack() as lifetime:
+        replacement = await lifetime.enter_async_context(copy.coordinator())
+        await copy.release(replacement)  # from now on, the custodians report that they serve it
+        async with original.coordinator("standby") as returned:
+            manifest = sign_manifest(committee.manifest("key-1"), committee.owner.identity)
+            alice = replacement.caller("owner", "alice")
+            job = (await alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))).job_id
+            await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
+            await copy.add(replacement, 1)
+            await lifetime.aclose()
+
+            await eventually(lambda: returned.server.confirmation.state == "current")
+            assert (await job_states(returned)).get(job) == "cancelled"
