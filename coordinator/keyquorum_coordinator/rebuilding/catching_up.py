@@ -43,6 +43,7 @@ _DOUBTED_SECONDS: Final = 30 * 86400
 _STORED: Final = (
     "Jobs/", "Artifacts/", "Workers/", "DataStore/", "Services/", "Reviews/", "Channels/", "DataNotices/ListUses",
     "Sealing/GetJobData", "Sealing/FindData", "Sealing/AddGrant", "Sealing/ListGrants", "Sealing/RevokeGrant",
+    "Keys/Stock",
 )  # fmt: skip
 _ALSO_AT_CUSTODIANS: Final = ("Keys/", "Sealing/GetKey", "DataNotices/", "Changes/Enter")
 _PARALLEL: Final = 8
@@ -86,6 +87,7 @@ class CatchingUp:
         self._retry_after = 0
         """Above 0 while the trouble is expected to end by itself."""
         self._is_store_away = False
+        self._is_suspended = False
         self._first_entry: int | None = None
         """Where the database stood in the ledger when it was found. None once the later leaves were compared."""
 
@@ -105,6 +107,13 @@ class CatchingUp:
             await set_within(self._caught_up, _PATIENCE)
         if can_do_without and (self._is_store_away or not self._merged):
             return
+        if self._is_suspended:
+            raise UnavailableError(
+                Reason.UNAVAILABLE,
+                "the coordinator serves no jobs or data until custodians confirm that no other coordinator is running",
+                next_step="Its admin must start more custodians, or stop the other coordinator."
+                " `keyquorum status` shows which",
+            )
         if not self._is_current():
             raise UnavailableError(
                 Reason.STORAGE if self._is_store_away else Reason.UNAVAILABLE,
@@ -130,11 +139,11 @@ class CatchingUp:
         """Consider the database old until :meth:`run` starts, because another coordinator may write meanwhile."""
         self._records.caught_up = None
         self._caught_up.clear()
-        self._trouble = "it first needs the custodians to confirm that no other coordinator is running"
+        self._is_suspended = True
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
-        self._trouble = ""
+        self._is_suspended = False
         is_news = False
         look_at = 0.0
         while True:

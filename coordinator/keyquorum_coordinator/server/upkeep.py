@@ -51,17 +51,25 @@ def loops(parts: CoordinatorParts) -> list[Coroutine[None, None, None]]:
 
 async def _work_unless_standby(parts: CoordinatorParts) -> None:
     """Run the loops that write, except while another coordinator may be using the store and the custodians."""
+    parts.catching_up.suspend()
     while True:
-        parts.catching_up.suspend()
         await parts.confirmation.may_work.wait()
         tasks = [asyncio.create_task(loop) for loop in _writing_loops(parts)]
         try:
             await parts.confirmation.must_pause.wait()
         finally:
-            # A shutdown cancels this task repeatedly, and closes the database as soon as the task has ended.
-            while not all(task.done() for task in tasks):
-                with contextlib.suppress(asyncio.CancelledError):
-                    await end_tasks(tasks)
+            await _end_before_cancellation(tasks)
+        parts.catching_up.suspend()
+        await parts.tending.close()
+
+
+async def _end_before_cancellation(tasks: list[asyncio.Task[None]]) -> None:
+    """End the tasks even if this one is cancelled meanwhile, because a shutdown closes the database next."""
+    try:
+        await end_tasks(tasks)
+    except asyncio.CancelledError:
+        await _end_before_cancellation(tasks)
+        raise
 
 
 def _writing_loops(parts: CoordinatorParts) -> list[Coroutine[None, None, None]]:

@@ -1,5 +1,6 @@
 """A restored copy and the original coordinator share one store, and only the one that custodians serve uses it."""
 
+import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
@@ -52,6 +53,7 @@ def stored_files(scene):
 
 
 async def job_states(running):
+    await running.server.catching_up.wait()
     listed = await running.caller("owner", "alice").jobs.List(pb.ListJobsRequest())
     return {job.job_id: job.state for job in listed.jobs}
 
@@ -64,9 +66,13 @@ async def test_a_copy_leaves_the_store_alone_until_enough_custodians_have_answer
     before = stored_files(original)
 
     async with copy.coordinator("asking") as running:
-        refused = await refusal(running.caller("owner", "alice").jobs.List(pb.ListJobsRequest()))
-        assert refused.reason is Reason.UNAVAILABLE
-        assert "no other coordinator is running" in refused.actual
+        alice = running.caller("owner", "alice")
+        reserve = pb.StockRequest(key_id="key-1", name="secrets", scope=bytes(32), stock=b"key slots")
+        calls = alice.jobs.List(pb.ListJobsRequest()), alice.keys.Stock(reserve)
+        for refused in await asyncio.gather(*map(refusal, calls)):
+            assert refused.reason is Reason.UNAVAILABLE
+            assert "no other coordinator is running" in refused.message
+        assert not [finding for finding in running.server.readiness.latest() if "rebuilding" in repr(finding)]
         assert stored_files(original) == before
 
         await original.stop_custodians()

@@ -65,9 +65,8 @@ class Readiness:
     def latest(self) -> tuple[Finding, ...]:
         """The findings from what is known already. This waits for nothing, not even for a database that hangs."""
         ledger, absent = self._confirmation.report(), self._reporter.absent()
-        rebuilding = (
-            {} if self._records.is_current else {"rebuilding": "jobs and data wait until it has read the store"}
-        )
+        is_rebuilding = self._confirmation.may_work.is_set() and not self._records.is_current
+        rebuilding = {"rebuilding": "jobs and data wait until it has read the store"} if is_rebuilding else {}
         faults = StorageFaults(self._storage.problems | rebuilding, self._storage.store_reads.error is not None)
         found = [
             *findings.storage_findings(faults),
