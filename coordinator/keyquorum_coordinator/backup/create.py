@@ -88,9 +88,11 @@ def _left_out(config: CoordinatorConfig) -> Iterator[str]:
         yield f"data sets and results are not in this file. Keep a copy of {folders} on another machine, and up to date"
     for path in files_outside(config):
         yield f"{path} is outside the coordinator's folder, so it is not in this file"
+    if foreign := databases.foreign_tables(config):
+        yield f"this file lacks the database's tables that are not the coordinator's: {', '.join(foreign)}"
 
 
 def files_outside(config: CoordinatorConfig) -> list[Path]:
     """The files that the configuration names outside the coordinator's folder. No backup contains them."""
-    named = {config.path(getattr(config, member)) for member in _NAMED_FILES}
-    return sorted(path for path in named if ".." in path.parts or not path.is_relative_to(config.directory))
+    named = {config.path(name) for member in _NAMED_FILES if (name := getattr(config, member))}
+    return sorted(path for path in named if not path.parent.resolve().is_relative_to(config.directory.resolve()))

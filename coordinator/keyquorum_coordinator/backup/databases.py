@@ -1,17 +1,21 @@
 """Reads and fills the coordinator's three databases by their rows, so SQLite and PostgreSQL have one format.
 
-Each database is read in one snapshot, and filled in one transaction. Functions block, and raise ``STORAGE``.
+The tables come from the database and its migrations. A list of model classes would depend on which modules this process
+has imported. Each database is read in one snapshot, and filled in one transaction.
+
+Functions block, and raise ``STORAGE``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import groupby, islice
 from typing import Final
 
 from sqlalchemy import Connection, MetaData, Table, func, insert, inspect, select
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.backup.file import DatabaseEntry, Entry, RowEntry
@@ -19,13 +23,13 @@ from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.ledger.stores.checkpoint_store import CheckpointBase
 from keyquorum_coordinator.ledger.stores.entry_store import LedgerBase
 from keyquorum_coordinator.storage.engine import database_file, lock_key, make_engine, patient, writing
-from keyquorum_coordinator.storage.schema import TABLES
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 
 JOBS: Final = "database"
 CHECKPOINT: Final = "ledger_checkpoint"
 LEAVES: Final = "ledger_database"
-_SCHEMAS: Final = {JOBS: TABLES, CHECKPOINT: CheckpointBase.metadata, LEAVES: LedgerBase.metadata}
+_LEDGER: Final = {CHECKPOINT: CheckpointBase.metadata, LEAVES: LedgerBase.metadata}
+"""Each of these has all its tables in the module that declares it, and creates them without migrations."""
 _ROWS: Final = 64
 """At a time. One row can have megabytes."""
 _OTHER_SESSIONS: Final = """
@@ -50,7 +54,8 @@ def entries_of(config: CoordinatorConfig) -> Iterator[Entry]:
                 raise StateError(Reason.NOT_FOUND, f"the coordinator's {member} is missing or empty")
             if not tables:
                 continue
-            yield DatabaseEntry(member, (migrations.revision_of(connection) or "") if member == JOBS else "")
+            revision = (migrations.revision_of(connection) or "") if member == JOBS else ""
+            yield DatabaseEntry(member, revision, is_complete=True)
             for table in tables:
                 for row in connection.execute(select(table).execution_options(yield_per=_ROWS)).mappings():
                     yield RowEntry(table.name, dict(row))
@@ -59,7 +64,7 @@ def entries_of(config: CoordinatorConfig) -> Iterator[Entry]:
 def fill(config: CoordinatorConfig, database: DatabaseEntry, rows: Iterable[RowEntry]) -> bool:
     """Create the tables with these rows. Returns false, and changes nothing, if the database has survived."""
     member = database.member
-    if member not in _SCHEMAS:
+    if member != JOBS and member not in _LEDGER:
         raise MalformedError(Reason.UNSUPPORTED, "the backup has a database that this release does not know")
     with _connected(url_of(config, member), member, writes=True) as connection:
         if _tables(connection, member):
@@ -67,7 +72,7 @@ def fill(config: CoordinatorConfig, database: DatabaseEntry, rows: Iterable[RowE
         if member == JOBS:
             migrations.create(connection, database.revision)
         else:
-            _SCHEMAS[member].create_all(connection)
+            _LEDGER[member].create_all(connection)
         tables = {each.name: each for each in _tables(connection, member)}
         for name, entries in groupby(rows, lambda each: each.table):
             if name not in tables:
@@ -83,6 +88,20 @@ def has_survived(config: CoordinatorConfig, member: str) -> bool:
     """Whether :func:`fill` would keep this database."""
     with _connected(url_of(config, member), member, writes=False) as connection:
         return bool(_tables(connection, member))
+
+
+def write(config: CoordinatorConfig, work: Callable[[Session], object]) -> None:
+    """Run one transaction in the job database."""
+    with _connected(config.database_url, JOBS, writes=True) as connection, Session(connection) as session:
+        work(session)
+        session.flush()
+
+
+def foreign_tables(config: CoordinatorConfig) -> list[str]:
+    """The tables of the job database that no coordinator has made. A restore could not create them."""
+    with _connected(config.database_url, JOBS, writes=False) as connection:
+        own = {name for member in (JOBS, *_LEDGER) for name in _names(connection, member)}
+        return sorted(set(inspect(connection).get_table_names()) - own - {migrations.VERSION_TABLE})
 
 
 def is_in_use(config: CoordinatorConfig) -> bool:
@@ -116,11 +135,19 @@ def _connected(url: str, member: str, *, writes: bool) -> Iterator[Connection]:
 
 def _tables(connection: Connection, member: str) -> list[Table]:
     """As the database has them, which can be at an earlier revision. Each comes after those that it refers to."""
-    names = _SCHEMAS[member].tables.keys() & set(inspect(connection).get_table_names())
     found = MetaData()
-    if names:
+    if names := _names(connection, member):
         found.reflect(connection, only=sorted(names))
     return found.sorted_tables
+
+
+def _names(connection: Connection, member: str) -> set[str]:
+    """The member's tables. All three members, and other programs too, can share one database."""
+    present = set(inspect(connection).get_table_names())
+    if member != JOBS:
+        return present & _LEDGER[member].tables.keys()
+    revision = migrations.revision_of(connection)
+    return present & migrations.tables_at(revision) if revision else set()
 
 
 def _continue_sequences(connection: Connection, tables: Iterable[Table]) -> None:

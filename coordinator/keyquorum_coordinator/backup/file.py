@@ -53,6 +53,8 @@ class DatabaseEntry:
 
     member: str
     revision: str
+    is_complete: bool
+    """False in a backup of release 0.5 or earlier, which can lack tables."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +115,7 @@ def parse_entry(line: bytes) -> Entry:
         case {"table": str(table), "row": row}:
             return RowEntry(table, decode_row(row))
         case {"member": str(member), "revision": str(revision)}:
-            return DatabaseEntry(member, revision)
+            return DatabaseEntry(member, revision, members.get("is_complete") is True)
         case {"cluster": str(cluster), "name": str(name), "made_at": int(made_at), "origin": str(origin)}:
             return About(cluster, name, made_at, origin)
         case {"path": str(path), "is_tile": bool(is_tile)} if _is_inside(path):

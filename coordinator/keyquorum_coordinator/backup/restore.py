@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -24,9 +25,10 @@ from keyquorum_coordinator.backup.file import About, DatabaseEntry, Entry, FileE
 from keyquorum_coordinator.backup.folder import COPY_KEY, number_of, read_copy
 from keyquorum_coordinator.backup.withdrawals import REFUSED, merge_withdrawals
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, parse_config
-from keyquorum_coordinator.ledger.restoring.newest_file import note_restore
+from keyquorum_coordinator.ledger.restoring.newest_file import note_restore, pending_restore_id
 from keyquorum_coordinator.ledger.setup import open_log, recreate_ledger
 from keyquorum_coordinator.ledger.signing_key import load_log_key
+from keyquorum_coordinator.rebuilding.omitted_tables import note_nothing_omitted
 from keyquorum_coordinator.storage.errors import cause_of
 from keyquorum_coordinator.storage.index.generations import is_generation_row
 from keyquorum_coordinator.storage.objects import open_objects
@@ -57,6 +59,8 @@ class RestoredCoordinator:
     restored: tuple[str, ...]
     kept: tuple[str, ...]
     """The databases that have survived, by their members of coordinator.toml."""
+    is_complete: bool
+    """False for a backup of release 0.5 or earlier, which can lack tables."""
 
 
 def restore_backup(
@@ -67,7 +71,7 @@ def restore_backup(
     Raises :class:`MalformedError`, ``PASSPHRASE``, ``EXISTS``, ``NOT_FOUND``, ``STORAGE`` and :class:`OSError`."""
     key = open_key(source, passphrase)
     start = source.tell()
-    about, files = _verified(read_entries(key, source))
+    about, files, is_complete = _verified(read_entries(key, source))
     folder_at = 0
     withdrawals = [files.get(REFUSED, b"{}")]
     if (directory / CONFIG_NAME).exists():
@@ -104,18 +108,28 @@ def restore_backup(
         recreate_ledger(config, signer, now=about.made_at)
     if filled.get(databases.JOBS):
         note_backup(config, about.made_at)
+        if is_complete:
+            databases.write(config, partial(note_nothing_omitted, pending_restore_id(directory)))
     open_log(config, read_only=True, unconfirmed=True).close()  # a database that has survived may be another one's
     replace_file(directory / CONFIG_NAME, text, mode=0o600)
     restored = tuple(member for member, is_filled in filled.items() if is_filled)
-    return RestoredCoordinator(about, folder_at, restored, tuple(each for each in filled if each not in restored))
+    kept = tuple(member for member in filled if member not in restored)
+    return RestoredCoordinator(about, folder_at, restored, kept, is_complete)
 
 
-def _verified(entries: Iterator[Entry]) -> tuple[About, _Files]:
+def _verified(entries: Iterator[Entry]) -> tuple[About, _Files, bool]:
+    """The last value says whether the backup is known to have all tables."""
     about = next(entries, None)
-    files = {each.path: each.content for each in entries if isinstance(each, FileEntry) and not each.is_tile}
+    files: _Files = {}
+    is_complete = True
+    for entry in entries:
+        if isinstance(entry, FileEntry) and not entry.is_tile:
+            files[entry.path] = entry.content
+        elif isinstance(entry, DatabaseEntry):
+            is_complete &= entry.is_complete
     if not isinstance(about, About) or not {CONFIG_NAME, COPY_KEY} <= files.keys():
         raise MalformedError(Reason.MALFORMED, "the backup lacks the coordinator's configuration")
-    return about, files
+    return about, files, is_complete
 
 
 def _require_same(directory: Path, about: About, files: _Files) -> None:

@@ -13,6 +13,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -23,15 +24,19 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.backup.create import files_outside
 from keyquorum_coordinator.backup.file import About
-from keyquorum_coordinator.backup.restore import Places, restore_backup, unreadable_store
+from keyquorum_coordinator.backup.restore import Places, RestoredCoordinator, restore_backup, unreadable_store
 from keyquorum_coordinator.config import CoordinatorConfig, load_config, load_trust
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.uploads import object_path
+from keyquorum_coordinator.ledger.restoring.newest_file import pending_restore_id
 from keyquorum_coordinator.ledger.setup import check_log_key, verify_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_coordinator.rebuilding.checks import check_signatures
-from keyquorum_coordinator.storage.engine import make_engine, transaction
+from keyquorum_coordinator.rebuilding.omitted_tables import forget_omitted
+from keyquorum_coordinator.storage.engine import make_engine, transaction, writing
 from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.durable_objects import Tables, Thing
+from keyquorum_coordinator.storage.index.generations import restore_id_in
 from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.datasets.header import DataSetHeader
@@ -53,6 +58,8 @@ class VerifiedBackup:
     counts: Counter[str] = field(default_factory=Counter)
     problems: list[str] = field(default_factory=list)
     """What a restore would lose."""
+    not_covered: list[str] = field(default_factory=list)
+    """What the rehearsal says nothing about."""
 
 
 def verify_backup(source: BinaryIO, passphrase: str, store: str, *, now: int, reads_ciphertext: bool) -> VerifiedBackup:
@@ -71,11 +78,23 @@ def verify_backup(source: BinaryIO, passphrase: str, store: str, *, now: int, re
             f"{path} is outside the coordinator's folder, so the backup lacks it. Move it into the folder"
             for path in files_outside(config)
         )
+        verified.not_covered += _not_covered(restored, reads_ciphertext)
         try:
             _StoreCheck(open_objects(config.store_place), roster, verified, reads_ciphertext).run(config)
         except (BaseError, OSError) as error:
             raise unreadable_store(error) from None
         return verified
+
+
+def _not_covered(restored: RestoredCoordinator, reads_ciphertext: bool) -> Iterator[str]:
+    yield "the custodians' seeds and the owners' keys, which have backups of their own"
+    yield "whatever has happened since the store was copied"
+    yield "quarantines, drills, ceremonies, collateral and attestation evidence since the backup"
+    if not restored.is_complete:
+        yield "earlier collateral and attestation evidence too, if release 0.5 has made this backup. Make a new one"
+    yield "the code and logs of jobs, the code of grant requests, and reserves of key slots, which were not read"
+    if not reads_ciphertext:
+        yield "the content of data sets and results, of which --quick checks only the sizes"
 
 
 class _StoreCheck:
@@ -91,11 +110,14 @@ class _StoreCheck:
         engine = make_engine(config.database_url)
         try:
             migrations.upgrade(engine)
-            transaction(engine, self._check_all)
+            transaction(writing(engine), partial(self._check_all, pending_restore_id(config.directory)))
         finally:
             engine.dispose()
 
-    def _check_all(self, session: Session) -> None:
+    def _check_all(self, restore_id: str, session: Session) -> None:
+        restore_id_in(restore_id, session)
+        omitted = dict.fromkeys(forget_omitted(session))  # as the first start does
+        changed = set(session.execute(select(RecordRow.kind, RecordRow.id).filter_by(number=0)).tuples())
         newest = select(RecordRow.kind, RecordRow.id, func.max(RecordRow.number)).group_by(RecordRow.kind, RecordRow.id)
         in_backup = {
             Thing(durable_objects.KINDS[kind], own_id): number for kind, own_id, number in session.execute(newest)
@@ -106,14 +128,22 @@ class _StoreCheck:
             name = in_store.get(thing)
             try:
                 if name is not None and name.number >= in_backup.get(thing, 0):
-                    self._check_objects(thing, self._verified_record(thing, name))
+                    tables = self._verified_record(thing, name)
+                    # A coordinator never reads a record whose number it knows, so the backup must have its rows.
+                    if name.number == in_backup.get(thing) and (name.kind, name.id) not in changed:
+                        _require_restored(tables, durable_objects.rows_of(session, thing))
+                    self._check_objects(thing, tables)
                 elif thing.kind in _WITH_OBJECTS:
                     self._check_objects(thing, durable_objects.rows_of(session, thing))
             except KeyquorumError as error:
                 self._note_problem(thing, error.message)
+        for thing in omitted:
+            if thing not in in_store:
+                self._note_problem(thing, "the backup has omitted it, and the store lacks its record")
         # A deletion leaves a record too, so objects without any record show that the copy lacks records.
         for thing, prefix in with_objects.items():
-            if thing not in in_store and thing not in in_backup and self._objects.sizes(prefix):
+            is_known = thing in in_store or thing in in_backup or thing in omitted
+            if not is_known and self._objects.sizes(prefix):
                 self._note_problem(thing, "the store has its ciphertext, but neither store nor backup has its record")
 
     def _note_problem(self, thing: Thing, text: str) -> None:
@@ -182,6 +212,13 @@ class _StoreCheck:
             return self._objects.get(path, 0, size)
         except FileNotFoundError:
             raise _damaged(what) from None
+
+
+def _require_restored(recorded: Tables, restored: Tables) -> None:
+    """A job that has not ended changes its rows without a new record, so only the job itself must be there."""
+    is_running = any(job["state"] in UNFINISHED for job in restored.get("jobs", ()))
+    if not is_running and (missing := sorted(recorded.keys() - restored.keys())):
+        raise StateError(Reason.NOT_FOUND, f"the store has it, but the backup lacks its rows in {', '.join(missing)}")
 
 
 def _damaged(what: str) -> StateError:

@@ -71,9 +71,9 @@ def verify(
 ) -> None:
     """Prove that a backup and a copy of the store are usable, without touching the cluster.
 
-    The command restores the backup into a temporary folder, and checks the keys, the ledger, the store's records, and
-    every data set and result. It contacts no custodian and no live database. The exit status is 1 if a restore would
-    fail or lose anything.
+    The command restores the backup into a temporary folder, and compares it with the store's records. It checks the
+    keys, the ledger, and every data set and result, and names what it does not cover. It contacts no custodian and no
+    live database. The exit status is 1 if a restore would fail or lose anything.
     """
     from keyquorum_coordinator.backup.verify import verify_backup
 
@@ -84,7 +84,8 @@ def verify(
     counts = {name: verified.counts[name] for name in ("records", "data_sets", "results")}
     if as_json:
         facts = {"usable": not problems, "name": about.name, "cluster": about.cluster, "made_at": about.made_at}
-        typer.echo(json.dumps(facts | {"ledger_size": verified.ledger_size, **counts, "problems": problems}))
+        facts |= {"ledger_size": verified.ledger_size, **counts}
+        typer.echo(json.dumps(facts | {"problems": problems, "not_covered": verified.not_covered}))
     else:
         verdict = "A restore would lose data:" if problems else "The backup and the store are usable."
         lines = [verdict, *(f"  {problem}" for problem in problems[:_SHOWN_PROBLEMS])]
@@ -94,6 +95,8 @@ def verify(
             f"backup: coordinator {about.name} of {about.cluster}, from {moment(about.made_at)}",
             f"ledger: {verified.ledger_size:,} entries. Custodians supply the later ones",
             "store:  " + ", ".join(f"{name.replace('_', ' ')}: {count:,}" for name, count in counts.items()),
+            "This rehearsal does not cover:",
+            *(f"  {text}" for text in verified.not_covered),
         ]
         echo("\n".join(map(printable, lines)))
     if problems:

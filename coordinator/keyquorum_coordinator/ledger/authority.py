@@ -307,9 +307,14 @@ def _position(session: Session) -> tuple[int, str] | None:
 
 def _begin_again(position: tuple[int, str] | None, session: Session) -> None:
     if _position(session) == position:  # otherwise another coordinator has begun
-        session.execute(delete(TopicRow))
-        session.execute(delete(ValidChangeRow))
-        session.execute(delete(PositionRow).filter_by(name=_POSITION))
+        forget_ledger(session)
+
+
+def forget_ledger(session: Session) -> None:
+    """Have the database follow the ledger again from its first entry."""
+    session.execute(delete(TopicRow))
+    session.execute(delete(ValidChangeRow))
+    session.execute(delete(PositionRow).filter_by(name=_POSITION))
 
 
 def _still_reading() -> UnavailableError:

@@ -7,23 +7,25 @@ that other restarts are faster and need less memory. On PostgreSQL, coordinators
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 from typing import Final
 
 from sqlalchemy import Connection, Engine, inspect, text
 from sqlalchemy.exc import DBAPIError
 
-from keyquorum_coordinator.storage.engine import lock_key, writing
+from keyquorum_coordinator.storage.engine import lock_key, make_engine, writing
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
 REVISIONS: Final = tuple(sorted(each.name[:4] for each in Path(__file__).parent.glob("versions/**/[0-9]*.py")))
 """All revisions that this version knows, oldest first. A test compares them with the scripts."""
 HEAD: Final = REVISIONS[-1]
+VERSION_TABLE: Final = "alembic_version"
 
 
 def revision_of(connection: Connection) -> str | None:
     """None if the database is empty."""
-    if not inspect(connection).has_table("alembic_version"):
+    if not inspect(connection).has_table(VERSION_TABLE):
         return None
     found: str | None = connection.execute(text("SELECT version_num FROM alembic_version")).scalar()
     return found
@@ -59,6 +61,18 @@ def create(connection: Connection, revision: str) -> None:
     """Give an empty database the tables of this revision. Raises :class:`StateError` (``STATE``) for an unknown one."""
     _require_known(revision)
     _migrate(connection, revision)
+
+
+@cache
+def tables_at(revision: str) -> frozenset[str]:
+    """The tables that :func:`create` makes for this revision, apart from Alembic's own. Raises as that function."""
+    engine = make_engine("sqlite://")
+    try:
+        with engine.begin() as connection:
+            create(connection, revision)
+            return frozenset(inspect(connection).get_table_names()) - {VERSION_TABLE}
+    finally:
+        engine.dispose()
 
 
 def _require_known(revision: str) -> None:

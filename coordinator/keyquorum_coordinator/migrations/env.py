@@ -4,7 +4,5 @@ from __future__ import annotations
 
 from alembic import context
 
-from keyquorum_coordinator.storage.schema import TABLES
-
-context.configure(connection=context.config.attributes["connection"], target_metadata=TABLES)
+context.configure(connection=context.config.attributes["connection"])
 context.run_migrations()

@@ -7,5 +7,6 @@
 - ``data_sets``: lets the ledger decide between two states of a data set
 - ``unrecorded``: finds the things that lack a record or their ciphertext
 - ``backfill``: gradually writes the records of jobs that finished under an earlier release
+- ``omitted_tables``: repairs a database that was restored from a backup of release 0.5
 - ``losses``: names what could not be rebuilt
 """

@@ -26,7 +26,7 @@ from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.durable_objects import DurableKind, Thing
 from keyquorum_coordinator.storage.index.generations import begin_generation
 from keyquorum_coordinator.storage.index.records import RecordWriter
-from keyquorum_coordinator.storage.index.tables import LossRow, PositionRow, RecordRow
+from keyquorum_coordinator.storage.index.tables import STORE_POSITION, LossRow, PositionRow, RecordRow
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, UnavailableError
 from keyquorum_runtime.blocks.records import MAX_RECORD, RecordName, StoreRecord
@@ -34,7 +34,6 @@ from keyquorum_runtime.readiness.storage import REBUILDING
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
-_POSITION: Final = "store"
 _FIRST: Final = durable_objects.CHANGE, durable_objects.ROSTER, durable_objects.DATA_SET
 _PASSES: Final = _FIRST[:2], _FIRST[2:], [each for each in durable_objects.KINDS.values() if each not in _FIRST]
 """The kinds of each pass are checked against those of the passes before it."""
@@ -318,7 +317,7 @@ def _unusable(session: Session) -> list[RecordName]:
 
 def _store_position(start: int | None, session: Session) -> int:
     """``start`` is the time, if the coordinator has just started."""
-    row = session.get(PositionRow, _POSITION)
+    row = session.get(PositionRow, STORE_POSITION)
     if row is None or (start is not None and row.time and start < row.time + _DOUBTED_SECONDS):
         return 0
     return row.number
@@ -332,6 +331,6 @@ def _go_back(found_old_at: int | None, session: Session) -> None:
 
 
 def _store_row(session: Session) -> PositionRow:
-    row = session.get(PositionRow, _POSITION) or PositionRow(name=_POSITION, number=0, source="", time=0)
+    row = session.get(PositionRow, STORE_POSITION) or PositionRow(name=STORE_POSITION, number=0, source="", time=0)
     session.add(row)
     return row

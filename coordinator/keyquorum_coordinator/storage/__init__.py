@@ -1,7 +1,6 @@
 """The database and the object store.
 
 - ``database``: tables, and transactions for the event loop
-- ``schema``: all tables together
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
 - ``postgres_driver``: finds PostgreSQL's primary, and limits the time for its answers
 - ``group_commit``: many small changes in one transaction

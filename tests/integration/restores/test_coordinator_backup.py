@@ -3,11 +3,15 @@
 import asyncio
 import base64
 import io
+import json
+import os
+import subprocess
 from contextlib import closing
 from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from sqlalchemy import MetaData, insert, select
 from typer.testing import CliRunner
 
 from keyquorum_coordinator import migrations
@@ -27,6 +31,7 @@ from keyquorum_coordinator.storage.objects import open_objects
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.log_keys import LogSigner
+from keyquorum_local.layout import program
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.waiting import end_tasks
 from tests.support.restores.ledger import eventually
@@ -88,6 +93,36 @@ async def test_a_backup_of_a_running_coordinator_and_the_store_bring_back_the_pr
         assert (await alice.jobs.Get(pb.GetJobRequest(job_id=later))).state == "completed"
         assert await running.server.database.read(last_backup) == 1000
         assert await lost(running) == ""
+
+
+@pytest.mark.slow
+def test_the_installed_command_backs_up_every_table_and_names_foreign_ones(saved, tmp_path):
+    """A new interpreter imports only some of the modules that declare tables."""
+    engine = make_engine(saved.config.database_url)
+    migrations.upgrade(engine)
+    schema, samples = MetaData(), {int: 1, bool: True, str: "a", bytes: b"a"}
+    with engine.begin() as connection:
+        schema.reflect(connection, only=lambda name, _: name != migrations.VERSION_TABLE)
+        for table in schema.sorted_tables:
+            connection.execute(insert(table).values({each: samples[each.type.python_type] for each in table.columns}))
+        connection.exec_driver_sql("CREATE TABLE notes (day DATE)")
+    engine.dispose()
+    done = subprocess.run(
+        [*program("keyquorum-coordinator"), "backup", "--dir", "../old", "--out", "../second", "--json"],
+        cwd=saved.config.directory,
+        env=os.environ | {"KEYQUORUM_PASSPHRASE": PASSPHRASE},
+        capture_output=True,
+        check=True,
+    )
+    store, foreign = json.loads(done.stdout)["warnings"]
+    assert store.startswith("data sets and results are not in this file")
+    assert foreign.endswith("not the coordinator's: notes")
+    restore(saved, (tmp_path / "second").read_bytes())
+    engine = make_engine(load_config(saved.new).database_url)
+    with engine.connect() as restored:
+        assert [table.name for table in schema.sorted_tables if not restored.execute(select(table)).all()] == []
+    engine.dispose()
+    assert "data_sets" in schema.tables
 
 
 def test_neither_the_backup_nor_the_store_shows_a_key(saved):

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from sqlalchemy import BigInteger, Boolean, Index, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
+
+STORE_POSITION: Final = "store"
+"""The name of the position up to which the database has all records."""
 
 
 class RecordRow(Base):
@@ -24,7 +29,7 @@ class RecordRow(Base):
 
 class PositionRow(Base):
     """How far the database has followed the ledger or the store. ``source`` tells one ledger from another.
-    Two further rows have the database's generation, and the id of its restore.
+    Further rows have the database's generation, and the ids of its restore and of the last one that omitted no table.
 
     ``time`` is the highest one in the ledger's changes so far, or when the store was last found old."""
 
