@@ -16,14 +16,14 @@ services:
   coordinator:
     <<: *confined
     profiles: [coordinator]
-    image: ${COORDINATOR_IMAGE:-localhost/keyquorum-coordinator:0.5.0}
+    image: ${COORDINATOR_IMAGE:-localhost/keyquorum-coordinator:0.6.0}
     ports: ["7410:7410", "7443:7443", "7444:7444", "7480:7480", "127.0.0.1:9464:9464"]
     volumes: ["coordinator:/var/lib/keyquorum"]
 
   custodian:
     <<: *confined
     profiles: [custodian]
-    image: ${CUSTODIAN_IMAGE:-localhost/keyquorum-custodian:0.5.0}
+    image: ${CUSTODIAN_IMAGE:-localhost/keyquorum-custodian:0.6.0}
     command: [serve, --dir, /var/lib/keyquorum/data, --passphrase-file, /run/secrets/passphrase]
     ports: ["${CUSTODIAN_PORT:-7443}:7443", "127.0.0.1:9465:9464"]
     volumes: ["custodian:/var/lib/keyquorum"]
@@ -34,7 +34,7 @@ services:
   worker:
     <<: *confined
     profiles: [worker]
-    image: ${WORKER_IMAGE:-localhost/keyquorum-worker:0.5.0}
+    image: ${WORKER_IMAGE:-localhost/keyquorum-worker:0.6.0}
     # The worker gives each job namespaces and a filter of its own. Docker's profiles would forbid the namespaces.
     security_opt: ["no-new-privileges:true", seccomp=unconfined, apparmor=unconfined, systempaths=unconfined]
     volumes: ["worker:/var/lib/keyquorum"]

@@ -26,7 +26,7 @@ encrypted results with a signed statement.
 
 __all__ = ["secret"]
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 
 def secret(name: str) -> bytes:
