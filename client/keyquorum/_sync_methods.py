@@ -133,6 +133,8 @@ class SyncMethods(ABC):
     status = _blocking(AsyncClient.status)
     workers = _blocking(AsyncClient.workers)
     key_dependents = _blocking(AsyncClient.key_dependents)
+    key_retired = _blocking(AsyncClient.key_retired)
+    key_users = _blocking(AsyncClient.key_users)
     key_create = _blocking(AsyncClient.key_create)
     key_rotate = _blocking(AsyncClient.key_rotate)
     key_repair = _blocking(AsyncClient.key_repair)

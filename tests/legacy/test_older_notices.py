@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from keyquorum.admin.keys.dependents import RetiredEpoch
 from keyquorum.admin.status.erasures import erasure_findings
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import CeremonyKind
@@ -70,10 +71,11 @@ def test_the_schedule_erases_an_older_epoch_that_no_one_needs(tmp_path):
 
 
 async def test_the_coordinator_leaves_such_an_epoch_to_the_operators(scene, monkeypatch):
-    await scene.run(await scene.plan(CeremonyKind.ROTATE))
+    await scene.generate("brief", policy=KeyPolicy(retain_seconds=0))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE, "brief"))
     server = scene.running.server
     tending, roster = server.tending, server.fanout.roster
-    retired = replace(await server.ceremonies.key("key-1", 1), retired_at=1)
+    retired = replace(await server.ceremonies.key("brief", 1), retired_at=1)
     monkeypatch.setattr(tending, "_order", AsyncMock())
     await tending._retire(retired)
     assert tending._order.await_count == 1
@@ -85,9 +87,8 @@ async def test_the_coordinator_leaves_such_an_epoch_to_the_operators(scene, monk
 
 
 def test_the_status_shows_an_overdue_erasure_beside_the_next_one():
-    record = SimpleNamespace(policy=KeyPolicy(retain_seconds=30 * DAY))
-    retired = [SimpleNamespace(key_id="k", epoch=day, retired_at=day * DAY, record=record) for day in (1, 2, 12, 13)]
-    late, soon = map(str, erasure_findings(retired, (), 40 * DAY))
+    retired = [RetiredEpoch("k", day, day * DAY, 30 * DAY) for day in (1, 2, 12, 13)]
+    late, soon = map(str, erasure_findings(retired, 40 * DAY))
     assert "was not erased on 1970-02-01" in late
     assert "is erased from 1970-02-12" in soon
 

@@ -34,7 +34,7 @@ class DataFile:
     _stored: DataSetHeader | DataHeader = field(repr=False)
     rewrap_before: int = 0
     """The time (unix seconds) by which to rewrap the file, because the key's policy then allows its epoch to be
-    destroyed. It is 0 if the epoch is the newest, or if the coordinator was not asked."""
+    destroyed. It is 0 if the epoch is the newest or has no schedule, or if the coordinator was not asked."""
     doubt: str = ""
     """A readable explanation of why the data key could not be confirmed when the file was written."""
     missing: tuple[str, ...] = ()

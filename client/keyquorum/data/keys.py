@@ -54,7 +54,8 @@ class DataKey:
     means that the key is confirmed. ``known`` stores the list of unconfirmed files.
 
     The key also decrypts and rewraps sealed files with the same name and epoch. Each such file needs its own key
-    release, which goes through ``custodians``.
+    release, which goes through ``custodians``. If the key is not registered yet, it calls ``register`` before it
+    writes its first file.
     """
 
     def __init__(
@@ -72,6 +73,7 @@ class DataKey:
         opened: Combination | None = None,
         known: KnownKeys | None = None,
         custodians: BlockingCalls | None = None,
+        register: Callable[[], None] | None = None,
     ) -> None:
         self.confirmed = opened is None or opened.confirmed
         """Whether the key is certain to be correct, even if some custodians are malicious."""
@@ -85,6 +87,7 @@ class DataKey:
         }
         self._known = known
         self._custodians = custodians
+        self._register = register
         self._header = DataHeader(
             cluster=cluster,
             owner=owner,
@@ -117,7 +120,7 @@ class DataKey:
 
     def close(self) -> None:
         """Wipe the key from memory. It is safe to call this more than once."""
-        self._closed, self._custodians = True, None
+        self._closed, self._custodians, self._register = True, None, None
         for key in self._keys.values():
             key[:] = bytes(len(key))
 
@@ -132,8 +135,8 @@ class DataKey:
     def encrypt(self, source: DataSource, sink: DataSink, *, progress: ProgressCallback = silent) -> DataFile:
         """Encrypt ``source`` into ``sink``.
 
-        This method contacts no custodian, so the file is not registered. Pass its ``file_id`` to the client's
-        ``data_register``. Otherwise the file becomes unreadable when its epoch is erased after a rotation.
+        The key keeps its epoch for all its files, so they need no registration of their own. If the key itself is not
+        registered yet, this method registers it first, and raises the errors of the client's ``data_register``.
 
         Raises :class:`StateError` (``EXISTS``) if a file exists at the path ``sink``, and :class:`UnavailableError`
         (``NOT_FOUND``, ``STORAGE``) if a file cannot be read or written.
@@ -141,7 +144,7 @@ class DataKey:
         return self._encrypt(source, sink, progress, by_content=False)
 
     def _encrypt(self, source: DataSource, sink: DataSink, progress: ProgressCallback, *, by_content: bool) -> DataFile:
-        self._check_open()
+        self._require_registered()
         header = replace(self._header, file_id=(HEADER_PREFIX * by_content + secrets.token_hex(32))[:64])
         file_key = secrets.token_bytes(KEY_BYTES)
         preamble = wrap_key(header, file_key, *self._keys.values())
@@ -188,7 +191,7 @@ class DataKey:
         Raises the errors of :meth:`decrypt`.
         """
         self._check_open()
-        new._check_open()
+        new._require_registered()
         place = Path(path)
         with open_file(place) as opened:
             if is_sealed(opened):
@@ -227,6 +230,13 @@ class DataKey:
     def _check_open(self) -> None:
         if self._closed:
             raise StateError(Reason.STATE, "this data key is closed", next_step="Open it again.")
+
+    def _require_registered(self) -> None:
+        register = self._register
+        self._check_open()
+        if register is not None:
+            register()
+            self._register = None
 
     def _note(self, sink: DataSink) -> None:
         if self._known is not None and isinstance(sink, str | os.PathLike):

@@ -88,7 +88,13 @@ class DataMethods:
         it, enough custodians must answer to confirm the key, or the call raises :class:`UnavailableError`
         (``NO_QUORUM``). Once a key has been confirmed, the profile's ``state_dir`` records that, and any quorum is
         enough.
+
+        Without ``key_check``, the call also registers the key, so that it keeps its epoch until you give it up with
+        :meth:`data_deregister` and :func:`keyquorum.derived_key_id`. A profile's first call for a key therefore needs a
+        commit quorum, and raises the errors of :meth:`data_register`.
         """
+        from keyquorum.data.notices import register_key
+
         ask = partial(
             key_requests.derive,
             self._session,
@@ -108,6 +114,7 @@ class DataMethods:
         record, opened = await key_requests.with_epoch(self._session, key, epoch, look_up, ask)
         if key_check is None:
             key_requests.require_confirmed(opened, purpose, record.quorum.ids)
+            await register_key(self._session, key, record.epoch, purpose, name)
         return replace(opened.key, epoch=record.epoch)
 
     @opens
@@ -129,6 +136,9 @@ class DataMethods:
         ``key_check`` work as in :meth:`derive_key`, except that an unconfirmed key is returned too (see
         :attr:`DataKey.confirmed`).
 
+        The key is registered before it encrypts anything, so it keeps its epoch until you give it up, as in
+        :meth:`derive_key`. Without ``epoch``, this call registers it if it can.
+
         Raises :class:`StateError` (``KEY_STATE``) if the epoch was destroyed, and :class:`UnavailableError`
         (``NO_QUORUM``) if too few custodians answer.
         """
@@ -143,6 +153,7 @@ class DataMethods:
             epoch=epoch,
             key_check=key_check,
             progress=progress,
+            for_caller=True,
         )
 
     @overload
@@ -198,12 +209,14 @@ class DataMethods:
         faster.
 
         With ``sink``, the method writes a data set, which has a header of several KiB. ``name`` defaults to ``files``.
-        The data is sealed, which requires a recent endorsement from every custodian. With ``data_key``, any quorum is
-        enough, but you must keep the original until the returned :attr:`DataFile.confirmed` is true (see
+        The data is sealed, which requires a recent endorsement from every custodian. With ``data_key``, it does
+        not, but you must keep the original until the returned :attr:`DataFile.confirmed` is true (see
         :meth:`confirm`). Raises the errors of :meth:`data_key` and :meth:`DataKey.encrypt`.
+
+        The data set is then registered, which needs a commit quorum. If that fails, the call raises the errors of
+        :meth:`data_register`. The complete data set stays in ``sink``, and you can register it later.
         """
-        from keyquorum.data import notices
-        from keyquorum.data.file_ids import note_path
+        from keyquorum.data.notices import tracked
 
         if sink is None:
             if data_key:
@@ -212,14 +225,10 @@ class DataMethods:
             return await self._cipher(key, name, classification, export_control).encrypt(plaintext)
         name = DEFAULT_NAME if name is None else name
         about = {"classification": classification, "export_control": export_control, "name": name}
-        made = await notices.tracked(
-            self._session,
-            lambda: encryption.encrypt(
-                self._session, key, source, sink, progress or silent, data_key=data_key, **about
-            ),
+        write = partial(
+            encryption.encrypt, self._session, key, source, sink, progress or silent, data_key=data_key, **about
         )
-        await note_path(self._session, sink, made)
-        return made
+        return await tracked(self._session, write, sink)
 
     @overload
     async def decrypt(
@@ -296,7 +305,8 @@ class DataMethods:
 
         Do this before the old epoch is destroyed. If the file is already under that epoch, nothing changes. ``path``
         can also be a token mapping from :mod:`keyquorum.prepare`, which is re-encrypted. Raises the errors of
-        :meth:`data_key` and :meth:`DataKey.rewrap`.
+        :meth:`data_key`, :meth:`DataKey.rewrap` and :meth:`data_register`. If only the registration has failed, the
+        file is readable, and another call completes the move.
         """
         return await encryption.rewrap(self._session, Path(path), to_epoch, progress or silent)
 

@@ -189,20 +189,23 @@ class StorageMethods:
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
         """Tell the custodians that files depend on an epoch, so that only the operators can destroy it.
 
-        ``files`` are ids from :meth:`data_ids`, or any SHA-256 digests in hex. Raises :class:`UnavailableError`
-        (``NO_QUORUM``) if too few custodians confirm the registration, and :class:`StateError` (``KEY_STATE``) if it is
-        too late.
+        ``files`` are ids from :meth:`data_ids` or :func:`keyquorum.derived_key_id`, or any SHA-256 digests in hex.
+        Raises :class:`UnavailableError` (``NO_QUORUM``) if too few custodians confirm the registration, and
+        :class:`StateError` (``KEY_STATE``) if it is too late.
         """
         await notify(self._session, key, epoch, REGISTER, files)
 
     async def data_deregister(self, key: str, epoch: int, files: Sequence[str] | None) -> None:
         """Undo :meth:`data_register` for these files. With None, undo it for all of this owner's files under the epoch.
 
+        Derived keys count as files. If the key has a schedule, the epoch's retention time starts again.
+
         The ids are not checked, so use :meth:`data_ids` for any file that you received from someone else. If a file is
         registered by its ``content_id``, its ``file_id`` also works on the machine that encrypted or rewrapped it,
         unless the owner has had delegates or a transfer. Otherwise the call deregisters the other ids and raises
         ``UNSUPPORTED``. An id that matches no registration only logs a warning, so it is safe to repeat a call.
         """
+        self._session.registered_keys.clear()
         if files is None:
             await notify(self._session, key, epoch, DEREGISTER)
         elif files:

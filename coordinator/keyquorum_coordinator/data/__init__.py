@@ -4,6 +4,7 @@
 - ``retained_headers``: earlier headers that services and jobs still need
 - ``blocks``: their ciphertext in the object store
 - ``uses``: the jobs, services and grants that a change could stop
+- ``stored_results``: the jobs that depend on an epoch
 - ``notices``: passes on to custodians which files depend on an epoch
 - ``notices_api``: which files depend on an epoch
 - ``sealing_api``: sealing keys and grants

@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from sqlalchemy import false, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.data import retained_headers
+from keyquorum_coordinator.data import retained_headers, stored_results
 from keyquorum_coordinator.jobs.releasing.evidence import forget_old
 from keyquorum_coordinator.jobs.stored import row_updates
 from keyquorum_coordinator.jobs.stored.artifacts import CHECKPOINTS, ArtifactStore
@@ -92,6 +93,7 @@ class Retention:
         await self._outbox.settle(request_id(ResultEntry.TYPE, job_id))
         own = select(ArtifactRow.kind).where(ArtifactRow.job_id == job_id)
         kinds = set(await self._database.read(lambda session: session.scalars(own).all()))
+        await self._database.write(partial(stored_results.note_deletion, job_id, int(self._clock())))
 
         def hide(session: Session) -> bool:
             """From now on, no further job can take its parts. Returns whether one has."""

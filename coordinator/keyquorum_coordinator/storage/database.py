@@ -74,6 +74,7 @@ class JobRow(Base):
         Index("ix_jobs_owner_state", "owner", "state"),
         Index("ix_jobs_worker_state", "worker", "state"),
         Index("ix_jobs_idempotency_tag", "idempotency_tag"),
+        Index("ix_jobs_epoch", "key_id", "epoch", "owner", "state", "attempts", "deleted"),
     )
 
     job_id: Mapped[str] = mapped_column(String(26), primary_key=True)

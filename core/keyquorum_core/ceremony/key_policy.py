@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from dataclasses import fields as fields_of
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from keyquorum_core.encoding.names import within
 from keyquorum_core.encoding.record_fields import (
@@ -21,6 +21,7 @@ from keyquorum_core.encoding.record_fields import (
     integer,
     optional,
     read_members,
+    when_read,
     write_members,
 )
 from keyquorum_core.encoding.strict_json import Fields
@@ -36,16 +37,44 @@ MIN_LEASE: Final = 5
 MAX_LEASE: Final = 7 * _DAY
 _MIN_ROTATION: Final = 60
 
+NO_SCHEDULE: Final = 30 * _DAY
+"""The value of ``retain_seconds`` in signed bytes that means "no scheduled erasure".
+
+Up to release 0.5, every key got this value unless its operators chose another one, and certificates cannot change.
+A schedule of 30 days is therefore written as one second more."""
+
+
+def retention_of(signed: int) -> int | None:
+    """The retention in seconds that a value in signed bytes stands for, or None if it means no schedule."""
+    return {NO_SCHEDULE: None, NO_SCHEDULE + 1: NO_SCHEDULE}.get(signed, signed)
+
+
+def _signed_retention(seconds: int | None) -> int:
+    return NO_SCHEDULE if seconds is None else seconds + (seconds == NO_SCHEDULE)
+
+
+_SECONDS: Final = integer(0, _TEN_YEARS)
+_RETENTION: Final = replace(
+    _SECONDS,
+    fits=lambda seconds: seconds is None or _SECONDS.fits(seconds),
+    read=lambda members, name: retention_of(when_read(_SECONDS).read(members, name)),
+    write=_signed_retention,
+)
+
 
 def _rotates_sooner(new: int, old: int) -> bool:
     return new != 0 and (old == 0 or new < old)
+
+
+def _retains_longer(new: int | None, old: int | None) -> bool:
+    return old is not None and (new is None or new > old)
 
 
 STRICTER: Final[Mapping[str, Callable[[int, int], bool]]] = {
     "lease_seconds": operator.lt,
     "reattest_seconds": operator.lt,
     "rotate_after_seconds": _rotates_sooner,
-    "retain_seconds": operator.gt,
+    "retain_seconds": _retains_longer,
     "absent_at_most": operator.lt,
 }
 """Whether a member's new value protects the key better than its old one. For other members, no change does:
@@ -62,8 +91,9 @@ class KeyPolicy:
     """The maximum age of the evidence for a renewal of a lease: 1 s … ``lease_seconds``."""
     rotate_after_seconds: Annotated[int, integer(0, _TEN_YEARS)] = 0
     """The age at which an epoch may be rotated without an operator: 0 (never), or 60 s … 10 years."""
-    retain_seconds: Annotated[int, integer(0, _TEN_YEARS)] = 30 * _DAY
-    """How long a retired epoch is kept for running jobs before it may be destroyed: 0 … 10 years."""
+    retain_seconds: Annotated[int | None, _RETENTION] = None
+    """How long a retired epoch stays after its last dependent has left, before the custodians erase it: 0 … 10 years.
+    With None, it stays until the operators destroy it."""
     absent_at_most: Annotated[int, integer(0, MAX_CUSTODIANS)] = 1
     """The number of custodians that may be absent from a rotation and repaired later. The others are always a
     quorum."""
@@ -74,6 +104,8 @@ class KeyPolicy:
 
     def __post_init__(self) -> None:
         check_members(self, "key policy")
+        if self.retain_seconds == NO_SCHEDULE + 1:  # both have the same signed bytes, so they must be equal
+            object.__setattr__(self, "retain_seconds", NO_SCHEDULE)
         within(self.reattest_seconds, "reattest_seconds in the key policy", 1, self.lease_seconds)
         if 0 < self.rotate_after_seconds < _MIN_ROTATION:
             raise MalformedError(
@@ -86,6 +118,15 @@ class KeyPolicy:
     def as_dict(self) -> dict[str, int | bool]:
         """The field ``policy`` of a ceremony plan, as JSON values."""
         return write_members(self)
+
+    @classmethod
+    def from_dict(cls, members: Mapping[str, Any]) -> KeyPolicy:
+        """The inverse of :meth:`as_dict`. Raises :class:`MalformedError`, and :class:`TypeError` for other fields."""
+        return cls(**{**members, "retain_seconds": retention_of(members["retain_seconds"])})
+
+    def erasable_at(self, unneeded_since: int) -> int | None:
+        """When the schedule may erase a retired epoch that nothing has needed since this unix time. None for never."""
+        return None if self.retain_seconds is None else unneeded_since + self.retain_seconds
 
     def weakened_by(self, other: KeyPolicy) -> tuple[str, ...]:
         """The fields of ``other`` that differ from this policy and are not provably stronger. Such a change needs as

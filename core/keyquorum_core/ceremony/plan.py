@@ -274,11 +274,11 @@ def check_order(
     and records.
 
     ``before`` is the certified plan that ``plan.certificate`` names. ``activated_at`` and ``retired_at`` are the unix
-    seconds when its epoch became active and retired here; ``retired_at`` is None for an active epoch.
+    seconds when its epoch became active here, and when its retention began; ``retired_at`` is None for an active epoch.
 
-    Rotation: the epoch must have the age in the policy, and only its number may change. Destruction: the epoch must
-    have been retired for as long as the policy says. Repair is always allowed, because it only restores what a
-    custodian lacks. Epochs of canary keys need not wait.
+    Rotation: the epoch must have the age in the policy, and only its number may change. Destruction: the policy must
+    have a retention time, which must have passed. Repair is always allowed, because it only restores what a custodian
+    lacks. Epochs of canary keys need not wait.
 
     Raises :class:`RefusedError` (``CEREMONY``) if the plan changes more than it may, and :class:`StateError`
     (``STATE``) if it is too early.
@@ -304,8 +304,12 @@ def check_order(
         # A coordinator could destroy an epoch that owners still use.
         if retired_at is None:
             raise _too_soon(plan, "the epoch is still active", "a retired epoch, or an operator's order")
-        if not policy.canary:
-            _require_due(plan, retired_at + policy.retain_seconds, now)
+        if policy.canary:
+            return
+        # A coordinator could erase an epoch that nobody has asked to erase.
+        if (due := policy.erasable_at(retired_at)) is None:
+            raise _too_soon(plan, "the key's policy does not erase retired epochs", "an operator's order")
+        _require_due(plan, due, now)
 
 
 def _needs_operators(what: str, *, expected: object, actual: object) -> RefusedError:

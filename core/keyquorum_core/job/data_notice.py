@@ -35,6 +35,8 @@ SLOTS_PREFIX: Final = b"kq-slots".hex()
 """The beginning of each :func:`slots_file`."""
 HEADER_PREFIX: Final = b"kq-nonce".hex()
 """The beginning of the id in a header, if its file is registered only as :func:`content_file`."""
+KEY_PREFIX: Final = b"kq-deriv".hex()
+"""The beginning of each :func:`derived_key_id`."""
 _CONTENT_PREFIX: Final = b"kq-bytes".hex()
 _RECIPIENT_PREFIX: Final = b"kq-agerc".hex()
 _SKEW: Final = 300
@@ -55,9 +57,17 @@ def recipient_file(sha256: bytes) -> str:
     return (_RECIPIENT_PREFIX + H("keyquorum/v1/recipient-file", sha256).hex())[:64]
 
 
+def derived_key_id(purpose: str, name: str) -> str:
+    """Return the id under which a derived key is registered, for ``data_register`` and ``data_deregister``.
+
+    ``purpose`` and ``name`` are the arguments of ``derive_key``. The purpose of a data key is ``data``.
+    """
+    return (KEY_PREFIX + H("keyquorum/v1/derived-key-file", purpose.encode(), name.encode()).hex())[:64]
+
+
 def has_kind(file_id: str) -> bool:
     """Whether the id begins with the prefix of a kind. The ids of release 0.2 have none."""
-    return file_id.startswith((SLOTS_PREFIX, HEADER_PREFIX, _CONTENT_PREFIX, _RECIPIENT_PREFIX))
+    return file_id.startswith((SLOTS_PREFIX, HEADER_PREFIX, KEY_PREFIX, _CONTENT_PREFIX, _RECIPIENT_PREFIX))
 
 
 @dataclass(frozen=True, slots=True)

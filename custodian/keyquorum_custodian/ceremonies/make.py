@@ -6,7 +6,7 @@ the ceremony is cancelled afterwards, the number is never used again, and the ne
 If a ceremony is cancelled after *confirm*, the custodian keeps its seeds but does not use them. It cannot know whether
 its signature completed the certificate elsewhere. If it did, *activate* with the complete certificate still makes the
 epoch active here. A coordinator can therefore not make a custodian lose seeds that others rely on. The seeds are erased
-after a later epoch is active and the key's retention time has passed.
+after a later epoch is active and the key's retention time has passed, or 30 days if it has none.
 """
 
 from __future__ import annotations
@@ -56,6 +56,9 @@ class ShareStepAnswer:
 
     header: bytes
     parts: tuple[SealedPart, ...]
+
+
+_ABANDONED_SECONDS = 30 * 86400
 
 
 class MakeParticipant:
@@ -322,7 +325,9 @@ class MakeParticipant:
             store.insert_epoch(epoch, now)
             store.retire_epochs(row.key_id, newest, now)
             # The coordinator could delay a decision, so that the seeds of another valid epoch look abandoned.
-            for each in store.abandoned(row.key_id, row.epoch, now - found.plan.policy.retain_seconds):
+            retention = found.plan.policy.retain_seconds
+            kept_for = _ABANDONED_SECONDS if retention is None else retention
+            for each in store.abandoned(row.key_id, row.epoch, now - kept_for):
                 if not seat.is_completed(each):
                     store.drop_secrets(each)
         seat.epochs.add(held, now)

@@ -131,9 +131,12 @@ def _committee(plan: CeremonyPlan) -> str:
 
 
 def _policy(plan: CeremonyPlan) -> str:
-    return ", ".join(
-        f"{name.removesuffix('_seconds')} {duration(value)}"
-        if value and name.endswith("_seconds")
-        else f"{name} {str(value).lower()}"
-        for name, value in sorted(plan.policy.as_dict().items())
-    )
+    return ", ".join(_setting(name, getattr(plan.policy, name)) for name in sorted(plan.policy.as_dict()))
+
+
+def _setting(name: str, value: int | None) -> str:
+    if value is None:
+        return f"{name.removesuffix('_seconds')} forever"
+    if value and name.endswith("_seconds"):
+        return f"{name.removesuffix('_seconds')} {duration(value)}"
+    return f"{name} {str(value).lower()}"

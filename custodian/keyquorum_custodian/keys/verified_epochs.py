@@ -59,7 +59,8 @@ def remember(keystore: Keystore, verified: Iterable[tuple[EpochCertificateFacts,
     ``STORAGE``."""
     with keystore.transaction(durable=False):
         for facts, envelope in verified:
-            data = json.dumps({"envelope": envelope.hex(), "facts": asdict(facts)}).encode()
+            members = asdict(facts) | {"policy": facts.policy.as_dict()}
+            data = json.dumps({"envelope": envelope.hex(), "facts": members}).encode()
             keystore.change(
                 "INSERT OR REPLACE INTO verified_epochs VALUES (?, ?, ?)",
                 facts.key_id,
@@ -88,4 +89,4 @@ def remembered(keystore: Keystore) -> Mapping[tuple[str, int], tuple[EpochCertif
 @functools.lru_cache(64)
 def _policy(*members: tuple[str, int]) -> KeyPolicy:
     """Most keys have the same policy, and its checks take longer than everything else here."""
-    return KeyPolicy(**dict(members))  # type: ignore[arg-type]
+    return KeyPolicy.from_dict(dict(members))

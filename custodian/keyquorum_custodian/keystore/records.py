@@ -448,6 +448,21 @@ class SeedRecords(Vault):
         )
         return number(rows[0][0]) if rows else None
 
+    def note_vacated(self, key_id: str, epoch: int, now: int) -> None:
+        """Record that an owner has deregistered something under the epoch. No owner has the name of this row."""
+        self._db.execute(
+            "INSERT INTO data_notices VALUES (?, '', ?, 'vacated', ?, 0)"
+            " ON CONFLICT DO UPDATE SET number = max(excluded.number, number)",
+            (key_id, epoch, now),
+        )
+
+    def vacated_at(self, key_id: str, epoch: int) -> int:
+        """When this custodian applied the last deregistration under the epoch, in unix seconds; 0 if there was none."""
+        rows = self._rows(
+            "SELECT number FROM data_notices WHERE key_id = ? AND owner = '' AND epoch = ?", key_id, epoch
+        )
+        return number(rows[0][0]) if rows else 0
+
     def abandoned(self, key_id: str, below: int, before: int) -> list[str]:
         """The ceremonies that this custodian confirmed, but whose epoch never became active here. They are for a number
         ``below`` this one, and have not changed since ``before`` (unix seconds)."""

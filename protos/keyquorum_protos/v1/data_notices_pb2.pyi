@@ -132,11 +132,14 @@ class ListDependentsRequest(_message.Message):
     FILES_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     OWNER_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     """Empty for the retired epochs of all keys. Otherwise all epochs of this key."""
     epoch: _builtins.int
     owner: _builtins.str
     """Only from a coordinator, which names its caller."""
+    users: _builtins.bool
+    """With a key and an epoch, the answer has only `users` and `has_users`."""
     @_builtins.property
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """With at most 1000 files, the answer has only `unregistered`, for this epoch and owner."""
@@ -148,10 +151,11 @@ class ListDependentsRequest(_message.Message):
         files: _abc.Iterable[_builtins.str] | None = ...,
         epoch: _builtins.int = ...,
         owner: _builtins.str = ...,
+        users: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "files", b"files", "key_id", b"key_id", "owner", b"owner"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "files", b"files", "key_id", b"key_id", "owner", b"owner", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -163,25 +167,90 @@ class ListDependentsResponse(_message.Message):
 
     DEPENDENTS_FIELD_NUMBER: _builtins.int
     UNREGISTERED_FIELD_NUMBER: _builtins.int
+    VACATED_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
+    HAS_USERS_FIELD_NUMBER: _builtins.int
+    has_users: _builtins.bool
+    """Whether `users` is the answer. Releases before 0.6 ignore that question."""
     @_builtins.property
     def dependents(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dependent]: ...
     @_builtins.property
     def unregistered(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Those of the request's files that are not registered. Release 0.2 names none."""
 
+    @_builtins.property
+    def vacated(self) -> _containers.RepeatedCompositeFieldContainer[Global___VacatedEpoch]:
+        """The retired epochs that a dependent has left. Empty before release 0.6."""
+
+    @_builtins.property
+    def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___EpochUser]: ...
     def __init__(
         self,
         *,
         dependents: _abc.Iterable[Global___Dependent] | None = ...,
         unregistered: _abc.Iterable[_builtins.str] | None = ...,
+        vacated: _abc.Iterable[Global___VacatedEpoch] | None = ...,
+        users: _abc.Iterable[Global___EpochUser] | None = ...,
+        has_users: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependents", b"dependents", "unregistered", b"unregistered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependents", b"dependents", "has_users", b"has_users", "unregistered", b"unregistered", "users", b"users", "vacated", b"vacated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListDependentsResponse: _TypeAlias = ListDependentsResponse  # noqa: Y015
+
+@_typing.final
+class VacatedEpoch(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    AT_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
+    epoch: _builtins.int
+    at: _builtins.int
+    """When the last dependent so far has left, in Unix seconds. The retention time counts from then at the earliest."""
+    def __init__(
+        self,
+        *,
+        key_id: _builtins.str = ...,
+        epoch: _builtins.int = ...,
+        at: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "epoch", b"epoch", "key_id", b"key_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VacatedEpoch: _TypeAlias = VacatedEpoch  # noqa: Y015
+
+@_typing.final
+class EpochUser(_message.Message):
+    """An owner for whom a custodian has released a share under an epoch."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OWNER_FIELD_NUMBER: _builtins.int
+    LAST_AT_FIELD_NUMBER: _builtins.int
+    owner: _builtins.str
+    last_at: _builtins.int
+    """Unix seconds."""
+    def __init__(
+        self,
+        *,
+        owner: _builtins.str = ...,
+        last_at: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["last_at", b"last_at", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EpochUser: _TypeAlias = EpochUser  # noqa: Y015
 
 @_typing.final
 class Dependent(_message.Message):
@@ -200,6 +269,8 @@ class Dependent(_message.Message):
     KNOWN_NAMES_FIELD_NUMBER: _builtins.int
     RELEASING_FIELD_NUMBER: _builtins.int
     RELEASE_AT_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    JOBS_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     epoch: _builtins.int
     owner: _builtins.str
@@ -214,6 +285,10 @@ class Dependent(_message.Message):
     """
     release_at: _builtins.int
     """When the last of these releases can take effect, in Unix seconds. 0 if that is not known yet."""
+    keys: _builtins.int
+    """How many of the files are derived keys or data keys. 0 before release 0.6."""
+    jobs: _builtins.int
+    """Only from a coordinator: the owner's jobs that are unfinished or have a stored result. They are not among the files."""
     @_builtins.property
     def data_sets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only from a coordinator: the names of the first 20 of these files that are data sets in its store."""
@@ -242,10 +317,12 @@ class Dependent(_message.Message):
         known_names: _abc.Iterable[_builtins.str] | None = ...,
         releasing: _builtins.int = ...,
         release_at: _builtins.int = ...,
+        keys: _builtins.int = ...,
+        jobs: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_sets", b"data_sets", "epoch", b"epoch", "files", b"files", "keep_until", b"keep_until", "key_id", b"key_id", "known_names", b"known_names", "owner", b"owner", "release_at", b"release_at", "releasing", b"releasing", "secrets", b"secrets", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_sets", b"data_sets", "epoch", b"epoch", "files", b"files", "jobs", b"jobs", "keep_until", b"keep_until", "key_id", b"key_id", "keys", b"keys", "known_names", b"known_names", "owner", b"owner", "release_at", b"release_at", "releasing", b"releasing", "secrets", b"secrets", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

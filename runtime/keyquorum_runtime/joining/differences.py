@@ -16,6 +16,7 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from keyquorum_core.ceremony.key_policy import retention_of
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError
@@ -295,6 +296,9 @@ def _shown(path: str, value: object) -> str:
         ending = path[-16:]  # a long path would be searched again for each number of a list
         if _DATE.search(ending):
             return moment(value) if value <= LAST_SECOND else f"{moment(value)} ({value})"
+        if path.endswith("retain_seconds"):
+            retention = retention_of(value)
+            return "until the operators destroy the epoch" if retention is None else _duration(retention)
         if _DURATION.search(ending):
             return _duration(value)
     return json.dumps(value)

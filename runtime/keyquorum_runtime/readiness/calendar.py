@@ -136,8 +136,9 @@ def of_epochs(epochs: Iterable[tuple[str, int, KeyPolicy, int, int]]) -> Iterato
         if policy.canary:
             continue
         if retired_at:
-            due = retired_at + policy.retain_seconds, epoch
-            next_erasure[key_id] = min(due, next_erasure.get(key_id, due))
+            if (erasable_at := policy.erasable_at(retired_at)) is not None:
+                due = erasable_at, epoch
+                next_erasure[key_id] = min(due, next_erasure.get(key_id, due))
         elif policy.rotate_after_seconds:
             what, then = f"epoch {epoch} of key {key_id}", "new jobs and data use the next epoch"
             remedy = f"The key's policy rotates it by itself. To do it now: `keyquorum key rotate {key_id}`."

@@ -36,8 +36,10 @@ def render() -> str:
     ]
     digest = hashlib.sha256(b"a public file").digest()
     recipient = {"sha256": digest.hex(), "id": (b"kq-agerc" + H("keyquorum/v1/recipient-file", digest)[:24]).hex()}
+    derived = H("keyquorum/v1/derived-key-file", b"tokenize", b"patients")
+    key = {"purpose": "tokenize", "name": "patients", "id": (b"kq-deriv" + derived[:24]).hex()}
     about = "Ids in data notices; docs/spec/data-notice.md"
-    return json.dumps({"about": about, "vectors": files, "recipient": recipient}, indent=1) + "\n"
+    return json.dumps({"about": about, "vectors": files, "recipient": recipient, "derived_key": key}, indent=1) + "\n"
 
 
 if __name__ == "__main__":

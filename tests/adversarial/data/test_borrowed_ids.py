@@ -27,7 +27,7 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.artifact import encrypt_stream
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
-from keyquorum_core.job.data_notice import REGISTER, recipient_file, slots_file
+from keyquorum_core.job.data_notice import REGISTER, derived_key_id, recipient_file, slots_file
 from keyquorum_custodian.server.calls.data_notices import DataNoticeStoreService
 from tests.support.rights.sessions import session_of
 from tests.support.samples.data_files import data_key
@@ -127,6 +127,8 @@ async def test_vectors(tmp_path):
         assert (await scan(tmp_path / "file")).found.content_id == each["id"]
     assert len({each["id"] for each in VECTORS["vectors"]}) == 3
     assert recipient_file(bytes.fromhex(VECTORS["recipient"]["sha256"])) == VECTORS["recipient"]["id"]
+    key = VECTORS["derived_key"]
+    assert derived_key_id(key["purpose"], key["name"]) == key["id"]
 
 
 def test_the_vectors_are_what_the_script_makes():

@@ -2,6 +2,7 @@
 
 import io
 import logging
+from contextlib import nullcontext
 from unittest.mock import Mock
 
 import pytest
@@ -82,4 +83,7 @@ async def test_stored_endorsements_stand_in_for_custodians_that_are_away(scene, 
         await scene.down(name)
     async with connect(scene) as client:
         assert seal(scene, tmp_path, await client.key_export("key-1")).exists()
-        await client.encrypt("key-1", tmp_path / "plain", tmp_path / "own.kqs", name="own", **ABOUT)
+        encrypting = client.encrypt("key-1", tmp_path / "plain", tmp_path / "own.kqs", name="own", **ABOUT)
+        # Three of five custodians are no commit quorum, so they cannot register the file.
+        with pytest.raises(KeyquorumError, match="was written, but is not registered") if away == 2 else nullcontext():
+            await encrypting

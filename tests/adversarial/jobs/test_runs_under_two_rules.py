@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import replace
 
 import pytest
 from sqlalchemy import select
@@ -12,6 +11,7 @@ from keyquorum_coordinator.data import retained_headers
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.services.tables import ServiceHeaderRow
 from keyquorum_coordinator.storage.database import CeremonyRow
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_custodian.server.calls.release_stream import Answering
 from tests.support.bed.cluster import connect, next_roster, running_cluster, scene
@@ -114,13 +114,20 @@ async def test_a_service_keeps_the_header_of_another_epoch_until_its_erasure(sce
         assert await needs() == (2, 3)
 
 
+@pytest.fixture
+def without_retention(monkeypatch):
+    monkeypatch.setattr("tests.support.bed.cluster.KEY_POLICY", KeyPolicy(retain_seconds=0))
+
+
+@pytest.mark.usefixtures("without_retention")
 async def test_the_schedule_waits_for_a_service_that_cannot_open_the_new_header(scene, tmp_path, folder):
     """The service's three custodians are no quorum under "4 of 5"."""
     server = scene.running.server
 
     async def is_erasure_ordered():
-        with suppress(KeyquorumError):  # the custodians know that the epoch was retired only just now
-            await server.tending._retire(replace(await server.ceremonies.key("key-1", 1), retired_at=1))
+        server.tending.notices.changed()
+        with suppress(KeyquorumError):  # only the order counts here
+            await server.tending._retire(await server.ceremonies.key("key-1", 1))
         erasures = select(CeremonyRow.number).filter_by(kind="destroy", epoch=1)
         return await server.database.read(lambda session: session.scalar(erasures)) is not None
 

@@ -39,7 +39,7 @@ async def is_held_up(scene):
     """Whether the schedule leaves epoch 1 alone after its retention."""
     server = scene.running.server
     server.tending.notices.changed()
-    return await server.tending._needed(await server.ceremonies.key("key-1", 1))
+    return await server.tending._needed(await server.ceremonies.key("key-1", 1), 0)
 
 
 async def test_the_owner_removes_an_invented_data_set_that_holds_up_an_erasure(owners):

@@ -23,7 +23,9 @@ def test_an_order_shows_what_it_changes_of_the_key(cluster):
         until(lambda: client.key("kept").epoch == 2)
         policy = client.key("kept").policy
     assert (policy.recoverable, policy.retain_seconds) == (False, 0)
-    assert {"- /policy/recoverable: true", "- /policy/retain_seconds: 30 days"} <= set(item.changes)
+    assert {"- /policy/recoverable: true", "- /policy/retain_seconds: until the operators destroy the epoch"} <= set(
+        item.changes
+    )
 
 
 def test_the_coordinator_cannot_move_a_job_to_a_region_with_another_letter_case(tmp_path, monkeypatch):

@@ -38,7 +38,9 @@ def test_commands_refuse_or_warn_first(linked):
     assert "erased" not in linked.run("alice", "keyquorum data deregister own.kqs")
     linked.run("olga", "keyquorum key rotate demo")
     said = linked.run("alice", "keyquorum data deregister --all --key demo --epoch 1")
-    assert re.search(r"(?s)epoch 1 can then be erased from .* That loses your files.*deregistered", said)
+    assert re.search(
+        r"(?s)epoch 1 can then be erased if the operators order it. That loses your files.*deregistered", said
+    )
 
     olga = linked.folder("olga")
     signer = f"--operator-key {olga}/olga.key.json"

@@ -10,6 +10,7 @@ import pytest
 
 from keyquorum.cli import run
 from keyquorum.data.sealed.file import read_sealed
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from tests.support.cluster import Running
 
 pytestmark = pytest.mark.slow
@@ -27,7 +28,7 @@ def test_a_file_is_encrypted_rewrapped_after_a_rotation_and_decrypted(
     plain, sealed = tmp_path / "plain", tmp_path / "sealed"
     plain.write_bytes(b"a very private record\n" * 100_000)
     with running.connect() as client:
-        client.key_create("store")
+        client.key_create("store", policy=KeyPolicy(retain_seconds=86400))
     about = ["--key", "store", "--classification", "research", "--name", "cohort"]
     status, made = data("encrypt", str(plain), str(sealed), *about, *access)
     assert (status, made["epoch"], made["size"]) == (0, 1, plain.stat().st_size)

@@ -1,6 +1,5 @@
 """Each kind of file under an epoch survives a rotation and the scheduled erasure, or its command states its expiry."""
 
-import json
 import re
 from pathlib import Path
 
@@ -34,7 +33,7 @@ KINDS = {
     ),
     "mapping": (
         ["prepare run book.toml table.csv tokens.csv --mapping file"],
-        [REWRAP],
+        [REWRAP, "data deregister --key KEY --epoch 1 --token-key book"],
         "prepare detokenize tokens.csv OUT --mapping file --column client",
     ),
 }
@@ -111,7 +110,7 @@ def test_the_first_run_after_a_rotation_warns_of_new_tokens(keyquorum):
         said = keyquorum(f"prepare run book.toml table.csv {name}.csv")
         return Path(f"{name}.csv").read_text(), "get other tokens" in said, "is retired" in said
 
-    keyquorum("key create KEY")
+    keyquorum("key create KEY --retain 2d")
     old, *warnings = prepared("first")
     assert warnings == [False, False]
     keyquorum("key rotate KEY")
@@ -129,7 +128,4 @@ def test_commands_state_what_expires(keyquorum):
     assert re.search(r"can expire from 20\d\d-.*data register", said)
     write_job(Path("job"))
     assert "expires when the key is rotated" in keyquorum("job pack job --to key.kqpub --region eu --out job.kqj")
-    job = json.loads(keyquorum("job submit job --key KEY --region eu --wait --json"))["job_id"]
-    assert re.search(r"can expire 2 ?d.* after the key's next rotation", keyquorum(f"job status {job}"))
-    keyquorum("key rotate KEY")
-    assert re.search(r"can expire from 20\d\d-", keyquorum(f"job status {job}"))
+    assert re.search(r"is erased from 20\d\d-", keyquorum("key rotate KEY"))

@@ -81,6 +81,7 @@ def test_a_damaged_copy_ends_nothing_and_an_unknown_id_gets_a_warning(running, t
         with client.data_key("copied", classification="research") as key:
             file_id = key.encrypt(b"patients", real).file_id
         client.data_register("copied", 1, [file_id])
+        client.data_deregister("copied", 1, [keyquorum.derived_key_id("data", "files")])
         client.key_rotate("copied")
         copy.write_bytes(real.read_bytes()[:-1])
         client.rewrap(copy)

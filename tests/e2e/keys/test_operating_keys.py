@@ -70,8 +70,8 @@ def epochs(running: Operated, key: str) -> dict[int, str]:
 
 
 @pytest.mark.quick
-def test_a_key_is_rotated_under_a_job_and_its_old_epoch_ends_when_the_job_has(running: Operated, job: Path) -> None:
-    made = running.client("key", "create", "k1", "--retain", "never")
+def test_a_key_is_rotated_under_a_job_and_its_old_epoch_ends_with_the_result(running: Operated, job: Path) -> None:
+    made = running.client("key", "create", "k1", "--retain", "0s")
     assert (made["epoch"], made["custodians"]) == (1, list(ALL))
     (job / "input.json").write_text('{"text": "begun on epoch 1", "seconds": 14}')
     with running.connect() as client:
@@ -95,6 +95,8 @@ def test_a_key_is_rotated_under_a_job_and_its_old_epoch_ends_when_the_job_has(ru
         result = client.result(submitted.id)
         assert json.loads(result.files["result.json"]) == {"echo": "begun on epoch 1"}
         assert client.job(submitted.id).epoch == 1
+        assert [(dependent.epoch, dependent.jobs) for dependent in client.key_dependents("k1")] == [(1, 1)]
+        client.delete(submitted.id)
     eventually(lambda: epochs(running, "k1") == {1: "destroyed", 2: "active"}, "epoch 1 is destroyed", 60)
     # Custodians state the decided erasure before the ceremony has ended.
     eventually(lambda: bool(leaves(running, "destroy", "k1")), "the ledger shows the destruction")

@@ -68,6 +68,7 @@ def _empty() -> sqlite3.Connection:
 
 class Disk:
     bulletin, save_bulletin, put_meta = Keystore.bulletin, Keystore.save_bulletin, Keystore.put_meta
+    note_vacated = Keystore.note_vacated
     transaction = nullcontext
 
     def __init__(self) -> None:

@@ -37,7 +37,7 @@ def test_a_new_custodian_does_not_double_an_owner(old, new, shown):
 
     notices = NoticeRelay(Mock(read=AsyncMock(return_value=[])), Mock())
     notices._ask_all = AsyncMock(return_value=({"jp-1": answer(new), "ch-1": answer(old)}, {}))
-    assert {each.owner: each.files for each in asyncio.run(notices.dependents("demo"))} == shown
+    assert {each.owner: each.files for each in asyncio.run(notices.report("demo")).dependents} == shown
 
 
 def test_only_an_awaited_change_gets_no_warning(own, caplog, monkeypatch):

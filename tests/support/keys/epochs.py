@@ -10,6 +10,7 @@ import os
 import pytest
 
 from keyquorum.data.key_requests import make_request
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate, commitment
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
@@ -126,11 +127,12 @@ def notice(committee, change=REGISTER, signer=None, epoch=1):
 
 
 @pytest.fixture
-def due(committee):
-    """Epoch 1 has been retired for longer than its policy keeps it."""
-    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
-    committee.clock.now += 31 * DAY
-    return committee
+def due(tmp_path):
+    """Epoch 1 has long been retired, and its policy keeps it only while something depends on it."""
+    with open_committee(tmp_path, policy=KeyPolicy(retain_seconds=0)) as (committee, _):
+        enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+        committee.clock.now += 31 * DAY
+        yield committee
 
 
 def by_policy(committee):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import merge
@@ -19,7 +20,8 @@ FILE, SLOTS = ("ab" * 32,), (slots_file("alice", "secrets"),)
 
 @pytest.fixture
 def committee(tmp_path):
-    with open_committee(tmp_path) as (made, _):
+    """Only notices keep a retired epoch of its key."""
+    with open_committee(tmp_path, policy=KeyPolicy(retain_seconds=0)) as (made, _):
         yield made
 
 

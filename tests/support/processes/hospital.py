@@ -64,8 +64,9 @@ class Hospital:
             assert (agent.files / "data" / DATA / "table").read_text() == "patients"
         settings = JOB["job.toml"] + f'[data]\n"{NAME}/{DATA}" = "/data/{DATA}"\n'
         job, out = write(site.new_path(), {"main.py": _COPY, "job.toml": settings}), site.new_path()
-        site.client("job", "submit", job, "--key", self._key, "--region", REGION, "--wait", "--out", out)
+        done = site.client("job", "submit", job, "--key", self._key, "--region", REGION, "--wait", "--out", out)
         assert (out / "out.txt").read_text() == "patients"
+        site.client("job", "delete", done["job_id"])  # its result would keep the epoch
 
     def states(self) -> list[str]:
         """The states of all versions of the service, the newest first."""

@@ -20,13 +20,13 @@ FIVE = (("ch-1", "CH"), ("ch-2", "CH"), ("is-1", "IS"), ("jp-1", "JP"), ("no-1",
 def open_committee(
     folder: Path, size: int = 3, policy: KeyPolicy | None = None, *, found: Callable[..., Committee] = found_committee
 ) -> Iterator[tuple[Committee, Clock]]:
-    """ "2 of 3" or "3 of 5" custodians that serve, with epoch 1 of ``key-1``."""
+    """ "2 of 3" or "3 of 5" custodians that serve, with epoch 1 of ``key-1``, by default on a 30-day schedule."""
     clock = Clock()
     members, threshold = (THREE, 2) if size == 3 else (FIVE, 3)
     committee = found(folder, members, {"at_least": threshold}, clock=clock)
     try:
         committee.open_all()
-        committee.generate(policy=policy)
+        committee.generate(policy=policy or KeyPolicy(retain_seconds=30 * 86400))
         yield committee, clock
     finally:
         committee.close()

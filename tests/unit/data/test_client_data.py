@@ -85,7 +85,7 @@ async def test_encrypt_rotate_rewrap_decrypt(coordinator: Rotating, tmp_path: Pa
         assert (made.header.epoch, made.header.name, made.header.owner, made.rewrap_before) == (1, "cohort", "alice", 0)
         coordinator.rotate()
         old = await client.decrypt(sealed, tmp_path / "one")
-        assert old.rewrap_before == 1_800_000_000 + 2_592_000
+        assert old.rewrap_before == 0, "the key has no schedule"
         stages: list[Progress] = []
         moved = await client.rewrap(sealed, progress=stages.append)
         assert (moved.header.epoch, moved.header.file_id, moved.rewrap_before) == (2, made.header.file_id, 0)
@@ -150,7 +150,7 @@ async def test_a_destroyed_or_unknown_epoch_says_what_to_do(coordinator: Rotatin
             with pytest.raises(StateError) as caught:
                 await attempt
             assert caught.value.reason is Reason.KEY_STATE
-            assert "retain_seconds" in caught.value.next_step
+            assert "data migrate" in caught.value.next_step
         coordinator.states[1] = "retired"
         with pytest.raises(StateError) as unknown:
             await client.rewrap(sealed, to_epoch=9)

@@ -91,6 +91,29 @@ def test_a_notice_stops_the_policy_but_not_the_operators(committee: Committee, c
     assert found(committee, "no-1") == ()
 
 
+def test_a_deregistration_starts_the_retention_again(committee: Committee, clock: Clock) -> None:
+    give(committee, notice(committee, REGISTER, FILES[:1]))
+    clock.now += 2 * POLICY.retain_seconds
+    # The coordinator can hold a notice back, so its own date does not count.
+    give(committee, notice(committee, DEREGISTER, FILES[:1], number=1000 * (clock.now - POLICY.retain_seconds)))
+    committee.close()
+    clock.now += POLICY.retain_seconds - 1
+    committee.open_all()
+    error = refused(Reason.STATE, Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY).propose_one, "ch-1")
+    assert "does not allow this yet" in error.message
+    clock.now += 1
+    Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY).propose_one("ch-1")
+
+
+def test_custodians_refuse_a_scheduled_erasure_by_default(committee: Committee, clock: Clock) -> None:
+    committee.generate("default")
+    Make.rotate(committee, "default").activate()
+    clock.now += 31 * 86400
+    committee.commit()
+    error = refused(Reason.STATE, Destroy(committee, "default", 1, ordered_by=OrderedBy.POLICY).propose_one, "ch-1")
+    assert "does not erase retired epochs" in error.message
+
+
 def test_a_postponement_ends_on_its_date_or_when_it_is_withdrawn(committee: Committee, clock: Clock) -> None:
     until = clock.now + 2000
     give(committee, notice(committee, POSTPONE, until=until))

@@ -65,6 +65,7 @@ def test_every_member_is_there_and_none_besides() -> None:
         ({"rotate_after_seconds": DAY - 1}, ()),
         ({"retain_seconds": 7 * DAY - 1}, ("retain_seconds",)),
         ({"retain_seconds": 8 * DAY}, ()),
+        ({"retain_seconds": None}, ()),
         ({"absent_at_most": 2}, ("absent_at_most",)),
         ({"absent_at_most": 0}, ()),
         ({"lease_seconds": 7200, "retain_seconds": 0}, ("lease_seconds", "retain_seconds")),
@@ -74,6 +75,27 @@ def test_every_member_is_there_and_none_besides() -> None:
 def test_what_weakens_a_policy(changes: dict[str, int], weaker: tuple[str, ...]) -> None:
     policy = KeyPolicy(rotate_after_seconds=DAY, retain_seconds=7 * DAY)
     assert policy.weakened_by(dataclasses.replace(policy, **changes)) == weaker  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize(
+    ("signed", "retention"), [(2592000, None), (2592001, 30 * DAY), (2591999, 2591999), (2592002, 2592002), (0, 0)]
+)
+def test_the_default_of_earlier_releases_means_no_scheduled_erasure(signed: int, retention: int | None) -> None:
+    members, policy = KeyPolicy().as_dict() | {"retain_seconds": signed}, KeyPolicy(retain_seconds=retention)
+    assert KeyPolicy.read(Fields(members, "policy")) == KeyPolicy.from_dict(members) == policy
+    assert policy.retain_seconds == retention
+    assert policy.as_dict() == members
+
+
+def test_every_retention_reads_back_as_it_was_signed() -> None:
+    policy = KeyPolicy(retain_seconds=30 * DAY + 1)
+    assert KeyPolicy.from_dict(policy.as_dict()) == policy
+    with pytest.raises(MalformedError, match="retain_seconds"):
+        KeyPolicy.read(Fields({**policy.as_dict(), "retain_seconds": None}, "policy"))
+
+
+def test_a_first_retention_time_weakens_a_policy() -> None:
+    assert KeyPolicy().weakened_by(KeyPolicy(retain_seconds=3650 * DAY)) == ("retain_seconds",)
 
 
 def test_a_key_without_a_schedule_is_not_weakened_by_one() -> None:

@@ -109,13 +109,14 @@ def _policy(form: Mapping[str, str]) -> KeyPolicy:
         text = form.get(name, "").strip()
         return 0 if text == "never" else int(min(seconds(text, label), _LONGEST))
 
-    if form.get("retain", "").strip() == "never":  # it could mean "for ever" as well as "not at all"
-        raise wrong("the time to keep a retired epoch", 'a duration such as "30d"', "never")
+    retain = form.get("retain", "").strip()
+    if retain == "never":  # it could mean "for ever" as well as "not at all"
+        raise wrong("the time to keep a retired epoch", '"forever", or a duration such as "30d"', "never")
     return KeyPolicy(
         lease_seconds=duration("lease", "the lease"),
         reattest_seconds=duration("reattest", "the maximum age of attestation"),
         rotate_after_seconds=duration("rotate_after", "the time between rotations"),
-        retain_seconds=duration("retain", "the time to keep a retired epoch"),
+        retain_seconds=None if retain == "forever" else duration("retain", "the time to keep a retired epoch"),
         canary="canary" in form,
         recoverable="recoverable" in form,
     )

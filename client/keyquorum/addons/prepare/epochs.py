@@ -11,6 +11,7 @@ from keyquorum.cluster.files.verified_facts import VerifiedFact
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.formats.epochs import rewrap_before
 from keyquorum.data.formats.mapping_header import MappingHeader
+from keyquorum.data.notices import registering
 from keyquorum.sync import Client
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import moment
@@ -19,17 +20,10 @@ _LOG = logging.getLogger("keyquorum")
 
 
 def register_mapping(profile: Profile, passphrase: PassphraseSource, path: Path) -> None:
-    """Tells the custodians to retain the mapping's epoch. The mapping is already written, so a failure only warns."""
-    try:
-        with Client(profile, passphrase=passphrase) as client:
-            for (key, epoch), ids in client.data_ids(path).items():
-                client.data_register(key, epoch, ids)
-    except KeyquorumError as error:
-        _LOG.warning(
-            "warning: the mapping could not be registered (%s), so it would be lost after the key's next rotation."
-            " When a quorum answers, run: keyquorum data register %s",
-            *(error.reason, path),
-        )
+    """Tells the custodians to retain the mapping's epoch. After an error, the mapping and the table stay."""
+    with registering(path), Client(profile, passphrase=passphrase) as client:
+        for (key, epoch), ids in client.data_ids(path).items():
+            client.data_register(key, epoch, ids)
 
 
 def warn_of_new_tokens(profile: Profile, header: MappingHeader, *, is_pinned: bool) -> None:
@@ -50,7 +44,7 @@ def warn_if_retired(client: Client, key: str, epoch: int) -> None:
     with suppress(KeyquorumError):  # the key was released, whatever the coordinator says now
         if erasable_from := rewrap_before(client.key(key, epoch)):
             _LOG.warning(
-                "warning: epoch %d of key %s is retired, and can be erased from %s on. After that, no one can make its"
-                " tokens again. Move each of its mappings in time: keyquorum data rewrap MAPPING",
+                "warning: epoch %d of key %s is retired. Unless something registered needs it, it can be erased from %s"
+                " on, and no one can make its tokens again. Move each of its mappings: keyquorum data rewrap MAPPING",
                 *(epoch, key, moment(erasable_from)),
             )

@@ -21,6 +21,7 @@ _MOVE: Final = {
     "data": _REWRAP,
     "files": _REWRAP,
     "grant": _REWRAP,
+    "keys": "When the key has its next epoch, their owner derives new keys, and encrypts its data again",
     "secrets": "When the key has its next epoch, the program that stores them rewraps them, or their owner runs"
     " `keyquorum secret rewrap`",
     "service": f"{_REWRAP}, and so does the service's owner",

@@ -127,6 +127,9 @@ def _things(prospects: list[Prospect], uses: Iterable[pb.Use], dependents: Itera
         if (files := each.data_files - in_store[each.key_id, each.epoch, each.owner]) > 0:
             label = f"{files} registered file{'s' * (files > 1)} of {each.owner} ({each.key_id} epoch {each.epoch})"
             yield Holding("files", "", label, (each.owner,), each.key_id, (each.epoch,))
+        if each.keys:
+            label = f"{each.keys} derived key{'s' * (each.keys > 1)} of {each.owner} ({each.key_id} epoch {each.epoch})"
+            yield Holding("keys", "", label, (each.owner,), each.key_id, (each.epoch,))
         if each.secrets:
             label = f"small secrets of {each.owner} ({each.key_id} epoch {each.epoch})"
             yield Holding("secrets", "", label, (each.owner,), each.key_id, (each.epoch,))

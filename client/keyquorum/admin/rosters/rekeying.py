@@ -325,9 +325,10 @@ def _epochs(epochs: Sequence[KeyRecord], profile: Profile, custodian: str) -> It
             renew = " --fresh" if each.quorum != profile.quorum else ""
             yield Task(f"{what} is in use.", f"keyquorum key rotate {each.key_id}{renew}")
         else:
-            until = utc(each.retired_at + each.policy.retain_seconds)
+            due = each.policy.erasable_at(each.retired_at)
+            until = "the operators destroy it" if due is None else f"{utc(due)} UTC"
             yield Task(
-                f"{what} is kept until {until} UTC. Move data to the new epoch first: keyquorum data rewrap."
+                f"{what} is kept until {until}. Move data to the new epoch first: keyquorum data rewrap."
                 f" `keyquorum key show {each.key_id}` lists what needs it, also small secrets.",
                 f"keyquorum key destroy {each.key_id} --epoch {each.epoch}",
             )

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-from dataclasses import asdict
 from functools import cache
 from typing import Any, Final
 
@@ -75,12 +74,12 @@ class VerifiedEpochs(dict[str, KeyRecord]):
 def _members(record: KeyRecord) -> dict[str, object]:
     committee = [(each.id, each.jurisdiction) for each in record.quorum.committee]
     members = {name: getattr(record, name) for name in record.__slots__}
-    return members | {"policy": asdict(record.policy), "quorum": json.dumps([record.quorum.rule, committee])}
+    return members | {"policy": record.policy.as_dict(), "quorum": json.dumps([record.quorum.rule, committee])}
 
 
 def _record(members: dict[str, Any], quorum: Quorum) -> KeyRecord:
     converted: dict[str, Any] = {name: tuple(members[name]) for name in _TUPLES}
-    converted.update(policy=KeyPolicy(**members["policy"]), quorum=quorum)
+    converted.update(policy=KeyPolicy.from_dict(members["policy"]), quorum=quorum)
     return KeyRecord(**(members | converted))
 
 

@@ -153,6 +153,13 @@ class KnownKeys:
     def forget_location(self, kind: str, path: str) -> None:
         self._run("DELETE FROM locations WHERE kind = ? AND path = ?", (kind, os.fsencode(path)))
 
+    def location(self, kind: str, path: str) -> Location | None:
+        """The note of this kind about a path, if there is one."""
+        absolute = os.path.abspath(path)
+        query = "SELECT key_id, epoch, id, digest FROM locations WHERE kind = ? AND path = ?"
+        rows = self._run(query, (kind, os.fsencode(absolute)), warns=False)
+        return next((Location(kind, absolute, key_id, int(epoch), *rest) for key_id, epoch, *rest in rows), None)
+
     def locations(self) -> list[Location]:
         rows = self._run("SELECT kind, path, key_id, epoch, id, digest FROM locations ORDER BY kind, path")
         return [

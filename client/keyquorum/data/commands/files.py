@@ -43,6 +43,9 @@ def encrypt(
 
     The command uses the key's newest epoch. If some custodians do not answer, a data key may remain unconfirmed. In
     that case, keep INPUT until `keyquorum data confirm OUT` succeeds.
+
+    The command fails if too few custodians are online to register OUT. OUT is complete all the same, so run
+    `keyquorum data register OUT` when they are back.
     """
     with output.client_of(profile, passphrase_file) as client, bars() as report:
         made = client.encrypt(

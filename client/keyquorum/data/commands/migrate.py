@@ -64,9 +64,12 @@ def migrate(
     if as_json:
         output.emit(replace(outcome, moved=moved).as_dict())
     else:
-        for label, items in (("Only waiting", outcome.waiting), ("NOT MOVED", [*outcome.blocked, *outcome.left])):
+        not_moved = [*outcome.blocked, *outcome.left]
+        for label, items in (("Only waiting", outcome.waiting), ("Staying", outcome.staying), ("NOT MOVED", not_moved)):
             for item in items:
                 output.line(f"{label}: {item}")
+        if any(item.kind == "file" for item in moved):
+            output.note("Replace your backups of the moved files, because those copies still need the earlier epoch.")
         if outcome.complete:
             output.line("You have nothing left to move." if moved else "Nothing had to be moved.")
     if not outcome.complete:

@@ -25,6 +25,19 @@ _Digests = Annotated[
     list[str] | None,
     typer.Option(help="The id or SHA-256 of a file on another machine. Needs --key and --epoch. Repeatable."),
 ]
+_DataKeys = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME", help="A key from data_key, or from derive_key for data. Needs --key and --epoch. Repeatable."
+    ),
+]
+_TokenKeys = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME",
+        help="The key of a pipeline, or from derive_key for tokens. Needs --key and --epoch. Repeatable.",
+    ),
+]
 _Key = Annotated[str, typer.Option(help="Id of the cluster's key.", show_default=False)]
 _Epoch = Annotated[int, typer.Option(min=0, help="The key's epoch.", show_default=False)]
 
@@ -32,18 +45,20 @@ _Epoch = Annotated[int, typer.Option(min=0, help="The key's epoch.", show_defaul
 def register(
     files: _Files = None,
     digest: _Digests = None,
+    data_key: _DataKeys = None,
+    token_key: _TokenKeys = None,
     key: _Key = "",
     epoch: _Epoch = 0,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Tell the custodians that files depend on an epoch.
+    """Tell the custodians that files or derived keys depend on an epoch.
 
     The epoch is then not erased on schedule; only the operators can destroy it. `data encrypt`, `data rewrap` and
-    `prepare run` register their files themselves.
+    `prepare run` register their files themselves, and the library registers the keys that it derives.
     """
-    grouped = _named(files, digest, key, epoch)
+    grouped = _named(files, _with_keys(digest, data_key, token_key), key, epoch)
     with output.client_of(profile, passphrase_file) as client:
         counts = _add_files(client, files, grouped, ending=False)
         for where, ids in grouped.items():
@@ -54,11 +69,14 @@ def register(
 def deregister(
     files: _Files = None,
     digest: _Digests = None,
+    data_key: _DataKeys = None,
+    token_key: _TokenKeys = None,
     everything: Annotated[
         bool,
         typer.Option(
             "--all",
-            help="All files under your name, --key and --epoch, also those of earlier identities. Not small secrets.",
+            help="All files and derived keys under your name, --key and --epoch, also those of earlier identities."
+            " Not small secrets.",
         ),
     ] = False,
     key: _Key = "",
@@ -68,10 +86,12 @@ def deregister(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Tell the custodians that you no longer need files.
+    """Tell the custodians that you no longer need files or derived keys.
 
-    Their epoch can then be erased on schedule. Each FILE is verified first. All copies of a file count as one.
+    If their key has a schedule, the epoch's retention time starts again, and the epoch can be erased after that. Each
+    FILE is verified first. All copies of a file count as one.
     """
+    digest = _with_keys(digest, data_key, token_key)
     if everything and (files or digest or not (key and epoch)):
         raise typer.BadParameter("--all needs --key and --epoch, and no files")
     grouped = {(key, epoch): []} if everything else _named(files, digest, key, epoch)
@@ -125,10 +145,12 @@ def _warn_of_erasure(client: Client, key: str, epoch: int, *, everything: bool, 
         return
     if record.state != "retired":
         return
-    due = record.retired_at + record.policy.retain_seconds
-    when = "at once" if due <= time.time() else f"from {output.when(due)} on"
-    lost = "your files, stored data sets and services under it" if everything else "all copies of these files under it"
-    output.note(f"warning: key {key} epoch {epoch} can then be erased {when}. That loses {lost}.")
+    if (due := record.policy.erasable_at(int(time.time()))) is None:
+        when = "if the operators order it"
+    else:
+        when = f"from {output.when(due)} on" if record.policy.retain_seconds else "at once"
+    lost = "your files, derived keys, stored data sets and services" if everything else "all copies of this data"
+    output.note(f"warning: key {key} epoch {epoch} can then be erased {when}. That loses {lost} under it.")
     if asks:
         typer.confirm("Deregister them?", abort=True, err=True)
 
@@ -140,11 +162,20 @@ def _note_secrets(client: Client, key: str, epoch: int) -> None:
             output.note(f"Small secrets are left out, and keep the epoch. See `keyquorum secret epochs --key {key}`.")
 
 
+def _with_keys(digests: list[str] | None, data_keys: list[str] | None, token_keys: list[str] | None) -> list[str]:
+    from keyquorum_core.job.data_notice import derived_key_id
+
+    names = {"data": data_keys or (), "tokenize": token_keys or ()}
+    return [*(digests or ()), *(derived_key_id(purpose, name) for purpose in names for name in names[purpose])]
+
+
 def _named(
     files: list[Path] | None, digests: list[str] | None, key: str, epoch: int
 ) -> dict[tuple[str, int], list[str]]:
     if not (files or digests) or len({bool(digests), bool(key), bool(epoch)}) > 1:
-        raise typer.BadParameter("give files, or --digest with --key and --epoch")
+        raise typer.BadParameter(
+            "give files, or --digest with --key and --epoch. --data-key and --token-key need those too"
+        )
     return {(key, epoch): [each.removeprefix("sha256:").lower() for each in digests]} if digests else {}
 
 

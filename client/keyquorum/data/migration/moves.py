@@ -22,7 +22,7 @@ from keyquorum.services.record import ServiceRecord
 from keyquorum.sharing.grants.named_data import resolve
 from keyquorum_core.encoding.names import SHA256_HEX, read_aloud
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
+from keyquorum_core.job.data_notice import DEREGISTER
 from keyquorum_runtime.disk.outputs import replace_output
 
 
@@ -55,16 +55,8 @@ class Moves:
         await asyncio.to_thread(self._known.forget_location, note.kind, note.path)
         return self._done
 
-    async def file(self, location: Location, file_id: str, epoch: int) -> str:
-        """``file_id`` and ``epoch`` are in the file's header now."""
-        path = Path(location.path)
-        if location.epoch < epoch and location.id == file_id:  # a move has replaced the header, and was interrupted
-            # Anyone could put a newer header there, so that the real file's epoch is given up.
-            await encryption.ids_of(self._session, path, ending=True)
-            for (key_id, number), ids in (await encryption.ids_of(self._session, path, ending=False)).items():
-                await notify(self._session, key_id, number, REGISTER, ids)
-            await notify(self._session, location.key_id, location.epoch, DEREGISTER, [location.digest or file_id])
-        await encryption.rewrap(self._session, path, None, silent)
+    async def file(self, location: Location) -> str:
+        await encryption.rewrap(self._session, Path(location.path), None, silent)
         return self._done
 
     async def service(self, newest: ServiceRecord, location: Location | None) -> str:

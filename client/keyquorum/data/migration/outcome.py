@@ -10,7 +10,7 @@ class MigrationItem:
     """One item under a key, with a sentence about what happened to it or still has to happen."""
 
     kind: str
-    """``data set``, ``file``, ``service``, ``sealing key``, ``secrets`` or ``key``."""
+    """``data set``, ``file``, ``service``, ``sealing key``, ``secrets``, ``derived keys``, ``results`` or ``key``."""
     name: str
     key_id: str
     text: str
@@ -30,10 +30,12 @@ class Migration:
     """The items that could not be reached or moved, and that the owner must handle."""
     waiting: list[MigrationItem] = field(default_factory=list)
     """The items that retain an earlier epoch only until a certain date. They need no action."""
+    staying: list[MigrationItem] = field(default_factory=list)
+    """The stored results of jobs. They cannot be moved, and retain their epoch until the owner deletes the jobs."""
 
     @property
     def complete(self) -> bool:
-        """Whether the owner has nothing more to do."""
+        """Whether the owner has nothing more to move."""
         return not (self.blocked or self.left)
 
     def as_dict(self) -> dict[str, object]:

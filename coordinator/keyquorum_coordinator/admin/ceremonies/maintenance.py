@@ -26,6 +26,7 @@ from keyquorum_coordinator.admin.ceremonies.lost_epochs import LostEpochs
 from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager, KeyEpoch, Spared, nothing_spared
 from keyquorum_coordinator.admin.ceremonies.scheduled_plans import CertifiedEpoch, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data import stored_results
 from keyquorum_coordinator.data.notices import NoticeRelay
 from keyquorum_coordinator.data.retained_headers import is_needed_by_a_service
 from keyquorum_coordinator.ledger.restoring.rejoin import RejoinRelay
@@ -180,15 +181,17 @@ class Tending:
             await self._order(epoch, CeremonyKind.ROTATE, epoch.epoch + 1)
 
     async def _retire(self, epoch: KeyEpoch) -> None:
-        """Destroy a retired epoch when the policy's retention time is over and no job or owner needs it any more."""
+        """Destroy a retired epoch if its policy has a retention time, and nothing has needed it for that long."""
         policy = (await self._scheduled_plan(epoch)).policy
-        if self._now() < epoch.retired_at + policy.retain_seconds:
+        if policy.retain_seconds is None or self._now() < epoch.retired_at + policy.retain_seconds:
             return
         if await self._ceremonies.has_jobs(epoch.key_id, epoch.epoch):
             return
         if await self._database.read(partial(is_needed_by_a_service, epoch.key_id, epoch.epoch, self._now())):
             return
-        if policy.canary or not (await self._needed(epoch) or await self._may_lack_notices(epoch)):
+        if policy.canary or not (
+            await self._needed(epoch, policy.retain_seconds) or await self._may_lack_notices(epoch)
+        ):
             await self._order(epoch, CeremonyKind.DESTROY, epoch.epoch)
 
     async def _may_lack_notices(self, epoch: KeyEpoch) -> bool:
@@ -203,23 +206,29 @@ class Tending:
                 _log.warning("key.not_erased", key=epoch.key_id, epoch=epoch.epoch, notices_lost_at=gone)
         return where in self._left_to_operators
 
-    async def _needed(self, epoch: KeyEpoch) -> bool:
-        """Whether owners depend on the epoch. Custodians would refuse to destroy it then."""
+    async def _needed(self, epoch: KeyEpoch, retention: int) -> bool:
+        """Whether owners depend on the epoch, or have done so within the last ``retention`` seconds."""
         where = epoch.key_id, epoch.epoch
         try:
-            dependents = await self.notices.dependents()
-        except UnavailableError:  # for example from custodians of a release without notices
-            return False
+            report = await self.notices.report()
+        except UnavailableError:  # an erasure needs every custodian anyway
+            return True
         needed = [
             each
-            for each in dependents
-            if (each.key_id, each.epoch) == where and (each.files or each.keep_until > self._now())
+            for each in report.dependents
+            if (each.key_id, each.epoch) == where and (each.files or each.jobs or each.keep_until > self._now())
         ]
         if needed and where not in self._kept:
             self._kept.add(where)
             files = sum(each.files for each in needed)
             _log.warning("key.not_erased", key=epoch.key_id, epoch=epoch.epoch, owners=len(needed), files=files)
-        return bool(needed)
+        if needed:
+            return True
+        # The report can be some seconds old, and custodians do not know of jobs.
+        if await self._database.read(partial(stored_results.need_epoch, *where)):
+            return True
+        deleted_at = await self._database.read(partial(stored_results.vacated_at, *where))
+        return self._now() < max(deleted_at, report.vacated.get(where, 0)) + retention
 
     async def _repair(self, epoch: KeyEpoch, name: str) -> None:
         """Repair a stale custodian. If it signed the certificate, it only missed the end: activate the epoch there.

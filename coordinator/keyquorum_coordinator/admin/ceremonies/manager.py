@@ -24,7 +24,7 @@ from keyquorum_coordinator.admin.ceremonies.rebuild import RebuildDriver
 from keyquorum_coordinator.admin.ceremonies.takeover import Takeover
 from keyquorum_coordinator.background import BackgroundTask
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.data import catalogue
+from keyquorum_coordinator.data import catalogue, stored_results
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, JobRow, KeyRow, StaleRow
@@ -270,17 +270,17 @@ class CeremonyManager:
     async def _require_unused(self, key_id: str, epoch: int) -> None:
         """Custodians know no jobs, and no data set or service whose registration is missing."""
         is_stored = await self._database.read(partial(catalogue.needs_epoch, key_id, epoch))
-        if not is_stored and not await self.has_jobs(key_id, epoch):
+        if not is_stored and not await self._database.read(partial(stored_results.need_epoch, key_id, epoch)):
             return
         # An owner could fail every drill by naming the canary. The plan's own policy is only the caller's word.
         certificate = await asyncio.to_thread(peek_certificate, await self.certificate(key_id, epoch))
         if certificate.plan.policy.canary:
             return
-        users = "stored data sets or services" if is_stored else "unfinished jobs"
+        users = "stored data sets or services" if is_stored else "unfinished jobs or stored results"
         raise StateError(
             Reason.KEY_STATE,
             f"{users} still need epoch {epoch} of key {key_id}",
-            next_step="Wait until they have ended or moved to a later epoch, or use `keyquorum key destroy`.",
+            next_step="Wait until their owners have moved or deleted them, or use `keyquorum key destroy`.",
         )
 
     async def has_jobs(self, key_id: str, epoch: int) -> bool:
@@ -480,7 +480,8 @@ def _leaves_work(plan: CeremonyPlan, run: _Run) -> bool:
     """False after a rotation in which everyone took part, and whose earlier epoch stays for a while."""
     if plan.kind is not CeremonyKind.ROTATE or run.error is not None or not run.events:
         return True
-    return run.events[-1].done < len(plan.quorum.ids) or plan.policy.retain_seconds < _LONG_RETENTION
+    retention = plan.policy.retain_seconds
+    return run.events[-1].done < len(plan.quorum.ids) or (retention is not None and retention < _LONG_RETENTION)
 
 
 def _refuse_rivals(session: Session, plan: CeremonyPlan) -> None:

@@ -3,11 +3,14 @@
 Invariants:
 
 - No seed is erased without the consent of all custodians.
-- A key's own policy can order an erasure only if a committed epoch has replaced the epoch, its retention time has
-  passed, and no owner's data notice depends on it. Every other erasure needs an order from the operators.
+- A key's own policy can order an erasure only if it has a retention time, a committed epoch has replaced the epoch,
+  and no owner's data notice depends on it. The retention time must have passed since the replacement, and since the
+  last deregistration. Every other erasure needs an order from the operators.
 """
 
 from __future__ import annotations
+
+from functools import partial
 
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_order, check_plan
 from keyquorum_core.changes.epochs import Erasure, epoch_topic
@@ -39,18 +42,17 @@ def check_destroying(facts: CeremonyFacts, plan: CeremonyPlan) -> None:
         )
     if row.state != DESTROYED:
         certified_plan = certificate.plan
-        check_order(
-            plan,
-            certified_plan,
-            facts.now(),
-            activated_at=certified_plan.created_at,
-            retired_at=_retired_at(facts, row),
+        check_retention = partial(
+            check_order, plan, certified_plan, facts.now(), activated_at=certified_plan.created_at
         )
+        check_retention(retired_at=_retired_at(facts, row))
         # The plan's author could show a real key as a canary to those who sign and approve it.
         if (plan.policy, plan.suite) != (certified_plan.policy, certified_plan.suite):
             raise RefusedError(Reason.CEREMONY, "the ceremony plan names another policy or suite than the epoch has")
         if not certified_plan.policy.canary:
             _check_unneeded(facts, plan)
+            # Owners need the whole retention time to replace the copies of what they have just moved.
+            check_retention(retired_at=facts.keystore.vacated_at(plan.key_id, plan.epoch))
             _require_notices_remain(facts, plan, certified_plan)
 
 

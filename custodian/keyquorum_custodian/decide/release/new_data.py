@@ -21,6 +21,7 @@ from keyquorum_custodian.decide.release.checks import Checks
 from keyquorum_custodian.decide.views import ChangeLog
 
 _LONGEST: Final = 366 * 86400
+_WITHOUT_SCHEDULE: Final = 30 * 86400
 
 
 def for_new_data(checks: Checks, key_id: str, number: int, now: int) -> EpochWithSeeds:
@@ -71,6 +72,8 @@ def _roster_in(log: ChangeLog, digest: str) -> Roster | None:
 def _end_date(epoch: EpochWithSeeds, now: int) -> int:
     """Return until when data may be sealed to an epoch.
 
-    Its policy keeps it that long even if it is retired now, unless it keeps epochs for less than an hour.
+    Its policy keeps it that long even if it is retired now, unless it keeps epochs for less than an hour. Without a
+    schedule, the date only limits how long data can be sealed to seeds that a rotation has replaced.
     """
-    return now + min(max(epoch.policy.retain_seconds, SHORTEST_SECONDS), _LONGEST)
+    retention = epoch.policy.retain_seconds
+    return now + (_WITHOUT_SCHEDULE if retention is None else min(max(retention, SHORTEST_SECONDS), _LONGEST))

@@ -111,6 +111,8 @@ HARMLESS = [
             "grant_uses": lambda me: me.client.grant_uses(me.name),
             "key_backups": lambda me: me.client.key_backups(KEY),
             "key_dependents": lambda me: me.client.key_dependents(KEY),
+            "key_retired": lambda me: me.client.key_retired(KEY),
+            "key_users": lambda me: me.client.key_users(KEY, 1),
             **_commands("data list", "grant list", "grant uses {name}"),
         },
     ),

@@ -11,7 +11,9 @@ from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderR
 from rich.table import Table
 from rich.text import Text
 
+from keyquorum.admin.keys.dependents import RetiredEpoch
 from keyquorum.admin.status.cluster import ClusterStatus
+from keyquorum.admin.status.erasures import needed_by
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum.data.uses import some_of
 from keyquorum_core.errors import KeyquorumError, printable
@@ -99,6 +101,7 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
     )
     if len(status.keys) > _ROWS:
         yield Text(f"{len(status.keys) - _ROWS} more epochs, which can lose at least as many: see --json", style="dim")
+    yield from _retired(status.retired, status.now, star)
     if exposed := sorted((key for key in status.keys if key.replaced), key=lambda key: -len(key.replaced)):
         yield _table(
             ("key", "epoch", "age", "holders replaced since"), [_replaced(key, status.now) for key in exposed[:_ROWS]]
@@ -143,6 +146,23 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
         yield Text(f"{lead} promises do not hold yet:", style="yellow")
         yield from (Text(f"  {each}") for each in status.not_promised)
     yield Group(Text(_SIGNED if status.verified else _SOURCES, style="dim"))  # no bars: it quotes no one
+
+
+def _retired(epochs: Sequence[RetiredEpoch], now: int, star: str) -> Iterator[RenderableType]:
+    """Those that nothing is known to need come first, because the operators can consider destroying them."""
+    rows = [
+        (
+            Text(f"{_inline(epoch.key_id)} epoch {epoch.epoch}"),
+            Text(span(now - epoch.retired_at)),
+            Text("if destroyed" if epoch.erasable_at is None else f"from {utc(epoch.erasable_at)[:10]}"),
+            Text(_inline(needed_by(epoch))),
+        )
+        for epoch in sorted(epochs, key=lambda epoch: (epoch.dependents != (), epoch.retired_at))[:_ROWS]
+    ]
+    if rows:
+        yield _table(("retired epoch", "retired for", f"erased{star}", f"needed by{star}"), rows)
+    if len(epochs) > _ROWS:
+        yield Text(f"{len(epochs) - _ROWS} more retired epochs: see --json", style="dim")
 
 
 def _backups(status: ClusterStatus, star: str) -> Iterator[Text]:
