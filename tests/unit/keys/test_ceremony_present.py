@@ -23,7 +23,7 @@ from tests.support.custodian import Committee, save_keys
 
 ME = "ch-1"
 STEPS = ("propose", "share", "deliver", "confirm")
-POLICY = KeyPolicy(rotate_after_seconds=3600)
+POLICY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=30 * 86400)
 
 
 @pytest.fixture(scope="module")
