@@ -69,6 +69,7 @@ class SyncMethods(ABC):
     submit_array = _blocking(AsyncClient.submit_array)  # type: ignore[arg-type]  # an option could be named self
     submit_packed = _blocking(AsyncClient.submit_packed)
     fetch_packed = _blocking(AsyncClient.fetch_packed)
+    fetch_checkpoint = _blocking(AsyncClient.fetch_checkpoint)
     job = _blocking(AsyncClient.job)
     jobs = _blocking(AsyncClient.jobs)
     logs = _iterating(AsyncClient.logs)

@@ -97,11 +97,11 @@ def agent(folder, service):
     return asyncio.run(lease())
 
 
-def _run_job(entrypoint, folder, resources, *, cancelled, confined, setup, **_):
+def _run_job(entrypoint, folder, resources, *, cancelled, grace, confined, setup, **_):
     """Each job returns its input, followed by its data set."""
     confined(_LAYERS)
     time.sleep(0.5)
-    if cancelled.is_set():
+    if cancelled.is_set() or grace.asked.is_set():
         return JobRun("cancelled", -9, "the job was stopped", bytearray(), _LAYERS, 0.5)
     inputs = folder.work / "input", *setup.mounts.values()
     (folder.output / "echo").write_bytes(b"".join(Path(file).read_bytes() for file in inputs))

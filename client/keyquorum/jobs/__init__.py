@@ -9,6 +9,7 @@
 - ``watching``: follows a job's events
 - ``wait_reasons``: logs what a job or a submit waits for
 - ``cancelling``: makes custodians refuse a cancelled job
+- ``checkpoints``: fetches the checkpoint of a job that did not complete, and gives it to a new job
 - ``queue``: priorities, and the list of jobs
 - ``separate_inputs``: large inputs and software, which the next job can use again
 - ``upload_turns``: lets one of several tasks upload such a part

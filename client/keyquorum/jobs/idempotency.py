@@ -63,8 +63,10 @@ def files_digest(folder: JobFolder, key: str, progress: ProgressCallback) -> byt
     return H("keyquorum/v1/idempotency-files", _encoded(listed), call)
 
 
-def content_of(files: bytes, settings: JobSettings, key_id: str) -> bytes:
-    """Covers what the caller asks for. It leaves out the times, and all that depends on the cluster's state."""
+def content_of(files: bytes, settings: JobSettings, key_id: str, resume: str = "") -> bytes:
+    """Covers what the caller asks for. It leaves out the times, and all that depends on the cluster's state.
+
+    ``resume`` is the job whose checkpoint the caller has asked for."""
     options = replace(settings.options, folder_of="", apart={}, executables="", pins={})
     asked: Mapping[str, object] = {
         "key": key_id,
@@ -79,6 +81,7 @@ def content_of(files: bytes, settings: JobSettings, key_id: str) -> bytes:
         "allow_review": settings.allow_review,
         "private": settings.private,
         "options": write_given(options),
+        **({"resume": resume} if resume else {}),
     }
     return H("keyquorum/v1/idempotency-content", files, _encoded(asked))
 

@@ -20,6 +20,7 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.cluster.session import Session
 from keyquorum.data.sealed.key_release import sealing_key_of
 from keyquorum.data.sealed.sealing import describe
+from keyquorum.jobs.checkpoints import JobCheckpoint
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
@@ -69,6 +70,8 @@ class PreparedJob:
     """The SECRET part of a private manifest."""
     whole: Manifest | None = None
     """The manifest with that part."""
+    checkpoint: JobCheckpoint | None = None
+    """The checkpoint of an earlier job, from which this one starts."""
 
     def bundle(self, folder: JobFolder, subjects: Sequence[Subject]) -> tuple[JobFolder, tuple[Subject, ...]]:
         """The files of the job's bundle and their digests, with the private part."""
@@ -209,6 +212,9 @@ async def send(
     job, until = prepared.binding.job_id, prepared.manifest.not_after
     whole = prepared.whole or prepared.manifest
     folder, subjects = prepared.bundle(*await apart.send(connection, job, whole, progress))
+    if prepared.checkpoint is not None:
+        await prepared.checkpoint.upload_for(connection, job, key, progress, until)
+        small_bytes = 0  # a job whose bundle comes with its commit can go to a worker without its checkpoints
 
     async def commit(bundle: EncryptedFolder, enclosed: bytes = b"") -> UnverifiedValue[pb.Job]:
         opening = KeyCommitment(

@@ -14,14 +14,15 @@ from keyquorum_coordinator.jobs.admission import (
 )
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.row_updates import not_found
+from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.jobs.stored.uploads import WriteRight
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
-from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS, RESUMED_FROM
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.job.ranks import RANK_KINDS
+from keyquorum_core.job.ranks import CHECKPOINT_PARTS, RANK_KINDS
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_runtime.rpc.guard import AuthenticatedPeer
 
@@ -41,12 +42,14 @@ class ArtifactAccess:
             return await self._jobs.held(job_id, peer.name)
         job = require_owned(peer, await self._jobs.get(job_id))
         # A job could tell granted data to its owner through the size of a rank's part, past limits and reviews.
-        if kind in RANK_KINDS:
+        # A job with a grant has no checkpoints.
+        if kind in RANK_KINDS and kind not in CHECKPOINT_PARTS:
             raise RefusedError(Reason.ROLE, "only the job's workers may use the part of a rank", actual=kind)
         return job
 
     async def may_upload(self, peer: AuthenticatedPeer, job_id: str, kind: str) -> WriteRight:
-        """Owners write the bundle until the job is committed. The worker that holds the job writes the other kinds.
+        """Owners write the bundle and a first checkpoint until the job is committed. The worker that holds the job
+        writes the other kinds.
 
         The returned right is checked again in every transaction that changes the artifact, because an upload can take
         longer than the worker holds the job."""
@@ -54,7 +57,9 @@ class ArtifactAccess:
 
     def write_right(self, peer: AuthenticatedPeer, job: StoredJob, kind: str) -> WriteRight:
         job_id = job.job_id
-        allowed = (*OUTPUT, *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
+        allowed: tuple[str, ...] = (*OUTPUT, *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
+        if peer.role != "worker" and _may_be_resumed(facts_of(job).manifest):
+            allowed += CHECKPOINT_KINDS
         self._check_kind(kind, allowed, peer, "write", job)
         # No digest is checked here: parts have none, and that of a bundle in blocks is only claimed. So a delegate
         # could spoil the files of its team or a colleague, and with them all later jobs that share these files.
@@ -69,12 +74,15 @@ class ArtifactAccess:
 
     async def may_download(self, peer: AuthenticatedPeer, job_id: str, kind: str) -> None:
         job = await self.may_stat(peer, job_id, kind)
-        allowed = (SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else OUTPUT
+        allowed: tuple[str, ...] = (SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else OUTPUT
+        if peer.role != "worker" and job.state in FINAL:  # until then, its worker replaces them
+            allowed += CHECKPOINT_KINDS
         self._check_kind(kind, ("bundle", *allowed), peer, "read", job)
 
     @staticmethod
     def _check_kind(kind: str, allowed: tuple[str, ...], peer: AuthenticatedPeer, what: str, job: StoredJob) -> None:
-        if peer.role == "worker" and kind in RANK_KINDS and RANK_KINDS[kind] < facts_of(job).manifest.options.nodes:
+        uses_parts = peer.role == "worker" or (kind in CHECKPOINT_PARTS and CHECKPOINT_KINDS[0] in allowed)
+        if uses_parts and kind in RANK_KINDS and RANK_KINDS[kind] < facts_of(job).manifest.options.nodes:
             return
         if kind not in allowed:
             raise RefusedError(
@@ -92,6 +100,11 @@ def require_owned(peer: AuthenticatedPeer, job: StoredJob) -> StoredJob:
     if peer.delegation is not None and not _is_own_job(peer, job):
         require_within_limits(peer, facts_of(job).manifest)
     return job
+
+
+def _may_be_resumed(manifest: Manifest) -> bool:
+    """Approvers who read a manifest must see that the job has an input which the manifest does not list."""
+    return manifest.options.private or RESUMED_FROM in manifest.options.env
 
 
 def _is_packed(manifest: Manifest) -> bool:

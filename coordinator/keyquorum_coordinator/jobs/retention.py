@@ -18,7 +18,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.data import retained_headers, stored_results
 from keyquorum_coordinator.jobs.releasing.evidence import forget_old
 from keyquorum_coordinator.jobs.stored import row_updates
-from keyquorum_coordinator.jobs.stored.artifacts import CHECKPOINTS, ArtifactStore
+from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, UNFINISHED, JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
@@ -30,7 +30,7 @@ from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.entries.types import ResultEntry, parse_ledger_entry
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
-from keyquorum_core.job.ranks import RANK_KINDS
+from keyquorum_core.job.ranks import CHECKPOINT_PARTS, RANK_KINDS
 from keyquorum_runtime.system.logs import logger
 
 _EVERY_SECONDS: Final = 300.0
@@ -42,6 +42,13 @@ _SHARED: Final = (
     .correlate(None)
 )
 """The jobs whose files unfinished jobs need."""
+_USELESS: Final = (
+    ~ArtifactRow.complete
+    | JobRow.opening.is_(None)
+    | ArtifactRow.kind.in_(sorted(RANK_KINDS.keys() - CHECKPOINT_PARTS.keys()))
+    | (ArtifactRow.kind.in_(sorted(CHECKPOINT_PARTS)) & (JobRow.state == JobState.COMPLETED))
+)
+"""The artifacts that a finished job no longer needs. A job that did not complete keeps its checkpoints."""
 
 _log = logger()
 
@@ -157,8 +164,7 @@ class Retention:
         expired = await self._database.write(lambda session: _expire(session, now))
         self._jobs.heard(expired)
         ended = JobRow.state.in_(FINAL)
-        useless = ~ArtifactRow.complete | ArtifactRow.kind.in_([*CHECKPOINTS, *RANK_KINDS]) | JobRow.opening.is_(None)
-        rest = select(ArtifactRow.job_id, ArtifactRow.kind).join(JobRow).where(useless, ended).limit(_AT_ONCE)
+        rest = select(ArtifactRow.job_id, ArtifactRow.kind).join(JobRow).where(_USELESS, ended).limit(_AT_ONCE)
         artifacts = await self._database.read(lambda session: session.execute(rest).all())
         for job_id, kind in artifacts:
             await self._artifacts.remove(job_id, kind)

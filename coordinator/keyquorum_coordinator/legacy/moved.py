@@ -152,6 +152,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "keyquorum_coordinator.jobs.stored.artifacts": {
         "ArtifactState": "keyquorum_coordinator.jobs.stored.uploads:ArtifactState",
+        "CHECKPOINTS": "keyquorum_core.job.live_artifacts:CHECKPOINT_KINDS",
         "CHUNK": "keyquorum_coordinator.jobs.stored.uploads:CHUNK",
         "Upload": "keyquorum_coordinator.jobs.stored.uploads:Upload",
         "WriteRight": "keyquorum_coordinator.jobs.stored.uploads:WriteRight",

@@ -35,6 +35,10 @@ RANK_KINDS: Final = {
     kind_of(kind, rank): rank for kind in ("result", "log", *CHECKPOINT_KINDS) for rank in range(1, MAX_NODES)
 }
 """The artifacts of all ranks but the first, each with its rank."""
+CHECKPOINT_PARTS: Final = {kind_of(kind, rank): rank for kind in CHECKPOINT_KINDS for rank in range(MAX_NODES)}
+"""The artifacts that hold a checkpoint or a rank's part of one, each with its rank."""
+LABEL_BYTES: Final = 32
+"""The size of the label with which a rank's part of a checkpoint begins."""
 
 
 def line_start(rank: int) -> bytes:
@@ -95,7 +99,7 @@ class RankNote(JsonRecord):
     restored: Annotated[tuple[str, ...], sequence(text("([0-9a-f]{64})?"), 2)] = ()
     """For each stored checkpoint that it has tried: its label, or nothing if it was of no use."""
     stage: Count = 0
-    """Counts the three steps of each checkpoint."""
+    """Counts the three steps of each checkpoint, and has a fixed value for the last checkpoint of a failed job."""
     saved: Count = 0
     """The stage at which it last stored its part of a checkpoint."""
 

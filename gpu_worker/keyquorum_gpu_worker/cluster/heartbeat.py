@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 from typing import Self
 
@@ -76,6 +76,12 @@ class Heartbeat:
         self._changed.set()
         if detail or state == "running":
             self._urgent.set()
+
+    async def announce(self, state: str, detail: str) -> None:
+        """As :meth:`enter`, but wait for the report, because the job is about to end. It may get lost."""
+        self.enter(state, detail)
+        with suppress(KeyquorumError):
+            await self._report()
 
     @asynccontextmanager
     async def ending(self) -> AsyncIterator[list[str]]:

@@ -11,8 +11,9 @@ worker kills the job's processes and removes the plaintext and the keys. Only th
 Before the worker has the job's key, it can only report an error (``CompleteRequest.error``). Afterwards, every job ends
 with a signed statement and a log, which may be empty, unless this machine cannot even start the job.
 
-When the job has ended, its result and its log are encrypted, and then plaintext, key and lease are no longer needed.
-Only ciphertext waits if the coordinator can't take it. It is delivered later, until the job's time window ends.
+When the job has ended, its result, its log and its last checkpoint are encrypted, and then plaintext, key and lease are
+no longer needed. Only ciphertext waits if the coordinator can't take it. It is delivered later, until the job's time
+window ends.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
 from keyquorum_gpu_worker.cluster.transfer import CHUNK_BYTES, patient, upload
 from keyquorum_gpu_worker.data.data_sets import JobData
 from keyquorum_gpu_worker.jobs.attempt.channel import JobChannel
+from keyquorum_gpu_worker.jobs.attempt.checkpoints import LastCheckpoint, not_saved
 from keyquorum_gpu_worker.jobs.attempt.context import JobLostError, Surroundings
 from keyquorum_gpu_worker.jobs.attempt.execution import Execution, head_start_for
 from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
@@ -158,6 +160,7 @@ class _Work:
         self._windows = () if self._seat or surroundings.beside_others else tuple(to_verify(job).window_statements)
         self._meeting: Meeting | None = None
         self._head_start: HeadStart | None = None
+        self._last_checkpoint: LastCheckpoint | None = None
         self._renew_now = asyncio.Event()
         self._stop = stop
         self._lost = lost
@@ -182,7 +185,7 @@ class _Work:
             around.link,
             self._job_id,
             self._lost,
-            self._stop.set,
+            self._stop.ask,
             every=around.heartbeat_seconds,
             seat=self._seat,
             gather=gather,
@@ -214,6 +217,7 @@ class _Work:
                 try:
                     sealed = await self._make(documents, keys, combination.key, grant, end, beat, files)
                     del combination  # only ciphertext is left
+                    await self._deliver_checkpoint(documents, beat)
                     await self._deliver(documents, keys, end, beat, sealed)
                 except JobLostError:
                     raise
@@ -270,6 +274,7 @@ class _Work:
                 tasks.append(asyncio.create_task(self._attend(meeting, lease)))
                 execution = RankExecution(meeting, *work, RankInterim(*live, meeting), self._data)
             sealed = await execution.run(files)
+            self._last_checkpoint = execution.last_checkpoint
             self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code})
         finally:
             end.forget()
@@ -368,6 +373,29 @@ class _Work:
         if parts is not None:
             self._data.same_keys.require(parts)
         return obtained
+
+    async def _deliver_checkpoint(self, documents: JobDocuments, beat: Heartbeat) -> None:
+        """Upload the last checkpoint of a job that did not complete. A refusal must not cost the job its log."""
+        if self._last_checkpoint is None:
+            return
+        kind, data = self._last_checkpoint.kind, self._last_checkpoint.artifact
+        await asyncio.sleep(self._last_checkpoint.not_before - time.monotonic())
+        try:
+            await upload(
+                self._with.link,
+                documents.job_id,
+                kind,
+                data.file,
+                data.size,
+                data.sha256,
+                until=documents.manifest.not_after,
+                waits=self._with.waits(beat, "uploading"),
+                seat=self._seat,
+            )
+        except KeyquorumError as error:
+            await beat.announce("uploading", not_saved(error))
+        else:
+            await beat.announce("uploading", "last checkpoint saved")
 
     async def _deliver(
         self,

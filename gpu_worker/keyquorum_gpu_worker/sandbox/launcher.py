@@ -3,7 +3,7 @@
 ``python -I -m keyquorum_gpu_worker.sandbox.launcher FD`` reads a :class:`SandboxSpec` from standard input. It reports
 on descriptor FD, one JSON object per line: ``{"event": "jailed", "layers": {…}}`` just before the job starts, then
 ``{"event": "ended", "code": …, "signal": …}``. After a failed step it reports ``{"event": "refused", "step": …,
-"error": …}``. There are three processes:
+"error": …}``. The worker writes one byte to FD when the job's grace period begins. There are three processes:
 
 * The launcher enters the namespaces and waits. It is killed if the worker ends.
 * The supervisor is the first process of the job's process namespace. It collects ended processes. When it ends, the
@@ -19,6 +19,7 @@ folder of its own must protect the worker's files from it.
 from __future__ import annotations
 
 import array  # noqa: F401 - socket.send_fds needs it
+import contextlib
 import errno
 import gc
 import json
@@ -247,12 +248,14 @@ class _Launcher:
         there.close()
         for listener in socket.recv_fds(here, 1, 1)[1] if self._handlers else ():
             self.step("supervisor", threading.Thread(target=self._answer, args=[listener], daemon=True).start)
-        status = 0
-        while True:
-            pid, ended = os.waitpid(-1, 0)
-            if pid == job:
-                status = ended
-                break
+        pid = status = 0
+        while pid != job:
+            pid, status = os.waitpid(-1, 0)
+        # SIGTERM ends a shell at once, while the program that it has started still needs its grace period.
+        if select.select([self._report], [], [], 0)[0] and os.read(self._report, 1):
+            with contextlib.suppress(ChildProcessError):
+                while True:
+                    status = os.waitpid(-1, 0)[1]
         code = os.waitstatus_to_exitcode(status)
         self.say(event="ended", code=max(code, 0), signal=max(-code, 0))
         os._exit(0)

@@ -6,14 +6,19 @@ runs out of memory meanwhile, the kernel kills the job's processes first.
 
 Each look takes cheap estimates. The exact measurements read every mapping or visit every file. They are made when an
 estimate says that a limit may be exceeded, and otherwise take about :data:`_SHARE` of the time.
+
+A job that must end gets a grace period. The worker goes on measuring it, and kills it at once if it can no longer be
+measured, or if it keeps growing beyond a limit.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.times import duration
@@ -23,8 +28,11 @@ from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, ScratchFolder, measu
 from keyquorum_gpu_worker.sandbox.specification import most_processes
 
 LOOK_SECONDS = 0.2
+_HEADROOM = 0.25
+"""The share of a limit by which a job that has exceeded it may still grow, because saving its state takes room."""
 _SHARE = 0.005
 _LONGEST_PAUSE = 30.0
+_CANCELLED = ("cancelled", "the job was cancelled or given to another worker")
 
 
 def setting(name: str) -> str:
@@ -32,13 +40,28 @@ def setting(name: str) -> str:
     return f"`{name}` under [resources] in job.toml"
 
 
+def _over_limit(outcome: str, what: str, name: str) -> tuple[str, str]:
+    return outcome, f"the job {what}; raise {setting(name)}"
+
+
 def _next_time(began: float) -> float:
     """When to repeat a measurement that began at this CPU time of the thread."""
     return time.monotonic() + min((time.thread_time() - began) / _SHARE, _LONGEST_PAUSE)
 
 
+@dataclass(frozen=True, slots=True)
+class Grace:
+    """How a job is stopped gently. By default, it is killed at once."""
+
+    seconds: Callable[[], float] = lambda: 0.0
+    """Called when the grace period begins. Returns its length."""
+    asked: threading.Event = field(default_factory=threading.Event)
+    """Set this to cancel the job with a grace period."""
+
+
 class Watch:
-    """Checks the limits of one job. ``verdict`` becomes (outcome, reason) when the job must end."""
+    """Checks the limits of one job. ``verdict`` becomes (outcome, reason) when the job must end, and the first one
+    stays. ``cancelled`` ends the job without a grace period, also in the middle of one."""
 
     def __init__(
         self,
@@ -47,7 +70,11 @@ class Watch:
         most_files: int,
         cancelled: threading.Event,
         using: Callable[[dict[str, int]], None],
+        grace: Grace,
     ) -> None:
+        self._grace = grace
+        self._kill_at = math.inf
+        self._ceilings: dict[str, float] = {}
         self._folder = folder
         self._resources = resources
         self._most_files = most_files
@@ -65,18 +92,26 @@ class Watch:
         self.started = time.monotonic()
         self.verdict: tuple[str, str] | None = None
 
+    @property
+    def must_kill(self) -> bool:
+        """Whether the job has no grace period left."""
+        return time.monotonic() >= self._kill_at
+
     def look(self, pids: list[int]) -> None:
         """Measure the job whose processes these are."""
         limits = self._resources
         seconds = time.monotonic() - self.started
         if self._cancelled.is_set():
-            self.verdict = ("cancelled", "the job was cancelled or given to another worker")
+            self.verdict, self._kill_at = _CANCELLED, -math.inf
             return
+        if self._grace.asked.is_set():
+            self._stop(_CANCELLED)
         if seconds > limits.wall_seconds:
-            self._end("timeout", f"ran longer than its limit of {duration(limits.wall_seconds)}", "wall_seconds")
-            return
+            what = f"ran longer than its limit of {duration(limits.wall_seconds)}"
+            self._stop(_over_limit("timeout", what, "wall_seconds"))
         if len(pids) > self.most_processes:  # first, because measuring each of them would give a fork bomb time
-            self._end("failed", f"started more than {self.most_processes} processes", "cpus")
+            self._kill(_over_limit("failed", f"started more than {self.most_processes} processes", "cpus"))
+        if self.must_kill:
             return
         private = private_bytes_used(pids)
         used = usage_of(pids, private, str(self._folder.served / "shm"))
@@ -87,20 +122,31 @@ class Watch:
         self._using(
             {"seconds": int(seconds), "processes": used.processes, "memory_bytes": memory, "written_bytes": written}
         )
-        if memory > limits.memory_mib << 20:
-            self._end("out-of-memory", f"used more memory than its limit of {limits.memory_mib} MiB", "memory_mib")
-        elif max(written, self._saved) > limits.output_mib << 20:
-            self._end("output-too-large", f"wrote more than its limit of {limits.output_mib} MiB", "output_mib")
+        self._check_size(memory, limits.memory_mib, "out-of-memory", "used more memory", "memory_mib")
+        self._check_size(max(written, self._saved), limits.output_mib, "output-too-large", "wrote more", "output_mib")
 
-    def _end(self, outcome: str, what: str, name: str) -> None:
-        self.verdict = (outcome, f"the job {what}; raise {setting(name)}")
+    def _check_size(self, size: int, limit_mib: int, outcome: str, what: str, name: str) -> None:
+        if size <= limit_mib << 20:
+            return
+        self._stop(_over_limit(outcome, f"{what} than its limit of {limit_mib} MiB", name))
+        if size > self._ceilings.setdefault(name, size + _HEADROOM * (limit_mib << 20)):
+            self._kill_at = -math.inf
+
+    def _stop(self, verdict: tuple[str, str]) -> None:
+        if self.verdict is None:
+            self.verdict = verdict
+            self._kill_at = min(self._kill_at, time.monotonic() + self._grace.seconds())
+
+    def _kill(self, verdict: tuple[str, str]) -> None:
+        self.verdict, self._kill_at = self.verdict or verdict, -math.inf
 
     def _memory(self, pids: list[int], used: Usage, private: dict[int, int]) -> int:
         """The resident memory includes mapped files of the job, and counts shared pages once for each process."""
         resident, most = used.memory_bytes, self._resources.memory_mib << 20
         served = measure(self._folder.served, most=self._most_files)
         if served.closed or served.depth > MAX_DEPTH or served.entries > self._most_files:
-            return most + 1  # it cannot be measured
+            self._kill_at = -math.inf  # it cannot be measured
+            return most + 1
         estimate = resident + sum(private.values()) + served.size + sum(used.shared_files.values())
         if estimate <= most:
             return estimate
@@ -128,8 +174,8 @@ class Watch:
         self._written, self._saved = max(0, held.size - self._before.size), saved.size
         self._files = max(held.entries - self._before.entries, saved.entries)
         if self._files > self._most_files or any(each.depth > MAX_DEPTH or each.closed for each in (held, saved)):
-            self.verdict = (
-                "output-too-large",
+            reason = (
                 f"the job made more than {self._most_files} files, folders deeper than {MAX_DEPTH} levels, or a folder"
-                " that cannot be read",
+                " that cannot be read"
             )
+            self._kill(("output-too-large", reason))

@@ -20,7 +20,7 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.sandbox import kernel, spare
 from keyquorum_gpu_worker.sandbox.early_start import HeadStart
 from keyquorum_gpu_worker.sandbox.launcher import NO_PROGRAM
-from keyquorum_gpu_worker.sandbox.limits import LOOK_SECONDS, Watch
+from keyquorum_gpu_worker.sandbox.limits import LOOK_SECONDS, Grace, Watch
 from keyquorum_gpu_worker.sandbox.processes import children_of, descendants, end_all
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user, specify
@@ -47,6 +47,8 @@ class JobRun:
     layers: dict[str, object]
     """The protections that confined the job: namespaces, other_user, landlock (ABI) and seccomp."""
     seconds: float
+    is_cut_off: bool = False
+    """Whether a signal has ended the program, so that it may have been in the middle of writing a file."""
 
     def move_names_to_log(self) -> None:
         """The reason is public, and that of a failed start names the program."""
@@ -93,11 +95,13 @@ def run_job(
     printed: Callable[[bytes], None] = lambda data: None,
     setup: Setup | None = None,
     begun: HeadStart | None = None,
+    grace: Grace | None = None,
 ) -> JobRun:
     """Run a job to its end and end all of its processes. This blocks. A process can run only one job at a time.
 
     ``confined`` gets the protections just before the job starts. ``using`` gets the job's resource usage after every
     measurement, and ``printed`` each piece of the log that is kept. ``begun`` may have the job's sandbox already.
+    ``cancelled`` kills the job at once. With ``grace``, it gets SIGTERM first when it reaches a limit.
 
     Raises :class:`RefusedError`: ``SANDBOX`` if the job could not be confined (it did not run) or could not be ended,
     and ``JOB_FAILED`` if a job without an image or data sets has no such program.
@@ -114,7 +118,7 @@ def run_job(
         # A template that was stopped is gone now. A process of the job could get its number, and outlive the job.
         spared &= set(children_of(os.getpid())) - {launcher.pid}
         output = _Output(log_bytes, printed)
-        watch = Watch(folder, resources, setup.most_files, cancelled, using)
+        watch = Watch(folder, resources, setup.most_files, cancelled, using, grace or Grace())
         events = _Events(confined, setup.egress.values())
         to_launcher, log = launcher.spec, launcher.log
         try:
@@ -186,8 +190,9 @@ class _Events:
 
 
 def _follow(launcher: int, log: int, report: socket.socket, output: _Output, events: _Events, watch: Watch) -> None:
-    """Read the job's output and check its limits, until it ends or exceeds a limit."""
+    """Read the job's output and check its limits, until it ends or must be killed."""
     os.set_blocking(log, False)
+    terminated: set[int] = set()
     next_look = time.monotonic()
     with selectors.DefaultSelector() as selector:
         selector.register(log, selectors.EVENT_READ)
@@ -199,11 +204,30 @@ def _follow(launcher: int, log: int, report: socket.socket, output: _Output, eve
                     selector.unregister(key.fd)
             if events.ended is not None or events.refused or report not in selector.get_map():
                 return  # the launcher closed its report, so it has ended
-            if time.monotonic() >= next_look:
-                watch.look(descendants(launcher, watch.most_processes))
-                next_look = time.monotonic() + LOOK_SECONDS
-            if watch.verdict is not None:
+            if time.monotonic() < next_look:
+                continue
+            watch.look(descendants(launcher, watch.most_processes))
+            next_look = time.monotonic() + LOOK_SECONDS
+            if watch.verdict is None:
+                continue
+            if watch.must_kill or not events.jailed:
                 return
+            if not terminated:
+                with contextlib.suppress(OSError):  # the supervisor has just ended
+                    report.send(b"\n", socket.MSG_DONTWAIT)
+            supervisors = children_of(launcher) if events.layers["namespaces"] else [launcher]
+            terminated |= _terminate(supervisors, terminated)
+
+
+def _terminate(supervisors: Iterable[int], already: set[int]) -> set[int]:
+    """Send SIGTERM to the job's first process, and to those whose parents have ended. Returns these processes.
+
+    A program stops its own helpers. PyTorch would fail in the middle of a checkpoint if its data loaders ended."""
+    processes = {pid for supervisor in supervisors for pid in children_of(supervisor)}
+    for pid in processes - already:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, signal.SIGTERM)
+    return processes
 
 
 def _drain(log: int, output: _Output) -> None:
@@ -235,15 +259,16 @@ def _conclude(output: _Output, events: _Events, watch: Watch, seconds: float, su
             actual=f"{len(survivors)} processes stuck in system calls",
             next_step="Restart the worker's machine.",
         )
+    is_cut_off = events.ended is None or events.ended < 0
     if watch.verdict is not None:
         outcome, reason = watch.verdict
-        return JobRun(outcome, -9, reason, log, events.layers, seconds)
+        return JobRun(outcome, -9, reason, log, events.layers, seconds, is_cut_off)
     if events.ended is None:
-        return JobRun("failed", -9, "the job's supervisor was killed", log, events.layers, seconds)
+        return JobRun("failed", -9, "the job's supervisor was killed", log, events.layers, seconds, is_cut_off)
     if events.ended == 0:
         return JobRun("completed", 0, "", log, events.layers, seconds)
     how = f"ended by signal {-events.ended}" if events.ended < 0 else f"ended with status {events.ended}"
-    return JobRun("failed", events.ended, f"the job {how}", log, events.layers, seconds)
+    return JobRun("failed", events.ended, f"the job {how}", log, events.layers, seconds, is_cut_off)
 
 
 def probe(base: Path) -> dict[str, object]:

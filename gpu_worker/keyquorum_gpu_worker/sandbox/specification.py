@@ -21,6 +21,8 @@ from keyquorum_gpu_worker.sandbox.launcher import OWN_FOLDERS, SandboxSpec
 from keyquorum_gpu_worker.sandbox.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.sandbox.scratch import MAX_ENTRIES, ScratchFolder
 
+GRACE_SECONDS = 30
+"""The time from SIGTERM to SIGKILL, as in Kubernetes and Slurm."""
 PATH = "/usr/local/bin:/usr/bin:/bin"
 NETWORK_PROGRAMS = f"{OWN_FOLDERS}/network"
 _PACKAGES = f"{OWN_FOLDERS}/packages"
@@ -225,7 +227,7 @@ def specify(
         file_bytes=2 * max(memory, resources.output_mib << 20),  # above the limits that have a message
         open_files=_OPEN_FILES,
         processes=_THREADS_PER_PROCESS * most_processes(resources),
-        cpu_seconds=resources.cpus * resources.wall_seconds + 1,
+        cpu_seconds=resources.cpus * (resources.wall_seconds + GRACE_SECONDS) + 1,
         cpus=resources.cpus,
         gpu=resources.gpus > 0,
         devices=(*landlock.DEVICES, *(gpu_devices(setup.gpus) if resources.gpus else ())),

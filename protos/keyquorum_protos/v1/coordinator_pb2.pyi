@@ -1387,8 +1387,9 @@ class Job(_message.Message):
     def rosters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
     def checkpoints(self) -> Global___Checkpoints:
-        """Only for workers. If it is absent, the coordinator is of an earlier release: it takes neither checkpoints nor live
-        logs, and gives a worker one job at a time.
+        """For workers: if it is absent, the coordinator is of an earlier release. It then takes neither checkpoints nor live
+        logs, and gives a worker one job at a time. In the answer to Jobs.Get, it lists the checkpoints of a job that has
+        ended without completing. A coordinator that leaves it out there keeps none.
         """
 
     @_builtins.property

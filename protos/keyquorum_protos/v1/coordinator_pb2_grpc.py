@@ -1393,7 +1393,8 @@ class Jobs(object):
 
 class ArtifactsStub(object):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
+    owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
     """
 
     def __init__(self, channel):
@@ -1431,7 +1432,8 @@ class ArtifactsStub(object):
 
 class ArtifactsServicer(object):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
+    owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
     """
 
     def Stat(self, request, context):
@@ -1506,7 +1508,8 @@ def add_ArtifactsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Artifacts(object):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
+    owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
     """
 
     @staticmethod

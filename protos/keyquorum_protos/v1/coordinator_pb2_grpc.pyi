@@ -473,7 +473,8 @@ def add_JobsServicer_to_server(servicer: JobsServicer, server: _typing.Union[_gr
 
 class ArtifactsStub:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
+    owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
     """
 
     @_typing.overload
@@ -495,7 +496,8 @@ class ArtifactsStub:
 @_typing.type_check_only
 class ArtifactsAsyncStub(ArtifactsStub):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
+    owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -513,7 +515,8 @@ class ArtifactsAsyncStub(ArtifactsStub):
 
 class ArtifactsServicer(metaclass=_abc_1.ABCMeta):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
+    owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
     """
 
     @_abc_1.abstractmethod

@@ -85,8 +85,10 @@ FORGERIES = {
 @pytest.mark.parametrize("forgery", FORGERIES)
 async def test_nothing_of_a_wrong_checkpoint_reaches_the_job_and_the_older_one_is_used(tmp_path, folder, forgery):
     coordinator = OfferingCoordinator(FORGERIES[forgery](tmp_path), checkpoint(tmp_path, {"own": b"1"}))
+    mounted = folder.checkpoint.stat()  # a sandbox may have been built around this folder already
     async with coordinator.interim().during(JOB_KEY, folder, None):
         assert os.listdir(folder.checkpoint) == ["own"]
+        assert os.path.samestat(mounted, folder.checkpoint.stat())
     assert "was refused" in coordinator.told[0]
 
 

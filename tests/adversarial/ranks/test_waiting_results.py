@@ -27,6 +27,8 @@ class Network(meetings.Network):
 class Refusing:
     """A rank whose files do not match the manifest. It ends before it decrypts the data sets."""
 
+    last_checkpoint = None
+
     def __init__(self, meeting, *_):
         self._meeting = meeting
 

@@ -73,6 +73,69 @@ def test_a_job_that_is_ended_keeps_log_and_output(running, job, end, outcome):
         assert (result.statement.outcome, result.log, result.files["half"]) == (outcome, b"begun\n", b"done")
 
 
+SAVES_ON_SIGTERM = """
+import signal
+state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "deep", "state")
+done = state.read_text() if state.exists() else ""
+def save(*_):
+    time.sleep(0.3)
+    state.parent.mkdir(exist_ok=True)
+    state.write_text(done + "x")
+    sys.exit()
+signal.signal(signal.SIGTERM, save)
+os.write(1, f"from {done!r}".encode())
+time.sleep(100 if len(done) < 2 else 0)
+"""
+
+
+def test_a_job_continues_from_what_it_saved_after_its_time_limit_and_its_cancellation(running, job, tmp_path, capsys):
+    options = {"resources": {"wall_seconds": 3}, "idempotency_key": "continued", "rerun_failed": True}
+    options["entrypoint"] = ["sh", "-c", "python main.py; exit"]  # SIGTERM ends the shell at once
+    with running.connect() as client:
+        first = submit_script(client, job, SAVES_ON_SIGTERM, **options)
+        with pytest.raises(keyquorum.JobFailedError, match="ended as timeout") as caught:
+            client.result(first)
+        caught.value.result.close()
+        out = tmp_path / "first"
+        assert command(running, capsys, "job", "checkpoint", first.id, "--out", out) == (0, f"{out}/deep/state\n")
+        assert (out / "deep/state").read_text() == "x"
+        with pytest.raises(keyquorum.StateError, match="is not empty"):
+            client.fetch_checkpoint(first, out)
+        with pytest.raises(keyquorum.RefusedError, match="another number of machines"):
+            submit_script(client, job, SAVES_ON_SIGTERM, resume=first, nodes=2)
+
+        second = submit_script(client, job, SAVES_ON_SIGTERM, **options)
+        assert first_words(client, second) == b"from 'x'"
+        client.cancel(second)
+        (last,) = client.fetch_checkpoint(second, tmp_path / "last")
+        (previous,) = client.fetch_checkpoint(second, tmp_path / "previous", previous=True)
+        assert (previous.read_text(), last.read_text()) == ("x", "xx")
+
+        place = "--key", running.key, "--region", running.region, "--out", tmp_path / "third", "--json"
+        status, said = command(running, capsys, "job", "submit", job, "--resume", second.id, *place)
+        assert (status, (tmp_path / "third/job.log").read_text()) == (0, "from 'xx'")
+        with pytest.raises(keyquorum.StateError, match="has no checkpoint"):
+            submit_script(client, job, SAVES_ON_SIGTERM, resume=json.loads(said)["job_id"])
+
+
+def test_a_file_that_a_signal_has_cut_off_replaces_no_checkpoint(running, job, tmp_path):
+    script = """
+state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "state")
+if not state.exists():
+    state.write_text("whole")
+    sys.exit(1)
+time.sleep(0.1)
+state.write_text("half")
+os.kill(os.getpid(), 9)
+"""
+    with running.connect() as client:
+        first = submit_script(client, job, script)
+        assert client.wait(first, timeout=60) == "failed"
+        second = submit_script(client, job, script, resume=first)
+        assert b"the previous one is kept" in b"".join(client.logs(second, timeout=60))
+        assert [path.read_text() for path in client.fetch_checkpoint(second, tmp_path / "out")] == ["whole"]
+
+
 def test_a_job_never_resumes_from_half_a_step(running, job):
     script = """
 step = Path(os.environ["KEYQUORUM_CHECKPOINT"], "checkpoint-10")

@@ -70,12 +70,26 @@ def test_a_rank_that_fails_stops_the_others(running, client, job):
         assert result.log == b"[rank 0] begun\n[rank 1] begun\n"
 
 
-def test_a_cancelled_job_keeps_the_output_of_every_rank(running, client, job):
-    submitted = submit(running, client, job, "(OUT / 'half').touch(); print('begun', flush=True); time.sleep(100)")
+def test_a_cancelled_job_keeps_the_output_and_the_last_checkpoint_of_every_rank(running, client, job, tmp_path):
+    script = """
+import signal
+state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "state")
+if state.exists():
+    sys.exit(print(state.read_text()))
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(time.sleep(RANK) or state.write_text(f"saved by {RANK}") and 0))
+(OUT / 'half').touch()
+print('begun', flush=True)
+time.sleep(100)
+"""
+    submitted = submit(running, client, job, script)
     assert lines(client, submitted, 2) == [b"[rank 0] begun", b"[rank 1] begun"]
     client.cancel(submitted)
     with refused(Reason.JOB_FAILED, client.result, submitted).result as result:
         assert (result.statement.outcome, set(result.files)) == ("cancelled", {"half", "rank-1/half"})
+    saved = client.fetch_checkpoint(submitted, tmp_path / "out")
+    assert {path.parent.name: path.read_text() for path in saved} == {"rank-0": "saved by 0", "rank-1": "saved by 1"}
+    with client.result(submit(running, client, job, script, resume=submitted), timeout=120) as result:
+        assert result.log == b"[rank 0] saved by 0\n[rank 1] saved by 1\n"
 
 
 def test_after_a_rank_is_killed_all_continue_from_one_checkpoint(running, second, client, job):
@@ -112,6 +126,14 @@ def test_the_limits_of_a_grant_hold_for_the_sum_of_all_ranks(running, client, jo
         with refused(Reason.JOB_FAILED, client.result, too_much).result as result:
             assert (result.statement.outcome, dict(result.files)) == ("output-too-large", {})
         grant(nodes=2, review_outputs=True)
+        leak = "Path(os.environ['KEYQUORUM_CHECKPOINT'], 'copy').write_text(open('/data/ages').read()); sys.exit(1)"
+        leaking = submit(running, client, job, leak)
+        client.wait(leaking, timeout=120)
+        refused(Reason.NOT_FOUND, client.fetch_checkpoint, leaking, tmp_path / "leak")
+        with closing(sqlite3.connect(running.layout.coordinator / "coordinator.db", timeout=30)) as database:
+            kinds = [kind for (kind,) in database.execute("SELECT kind FROM artifacts WHERE job_id = ?", [leaking.id])]
+        assert not [kind for kind in kinds if kind.startswith("ckpt")]
+        refused(Reason.GRANT, lambda: submit(running, client, job, script, resume=too_much))
         held = submit(running, client, job, script, env={"SIZE": "4"})
         refused(Reason.APPROVAL, client.result, held)
         clinic.grant_approve(held.id, clinic.grant_review(held.id).digest)

@@ -11,7 +11,7 @@ from keyquorum_coordinator.jobs.stored.uncommitted import ABANDONED_SECONDS, CUT
 from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.jobs.deletions import job_deletion
-from tests.support.scenes.coordinator import Running, make_folder, refusal, run_job, submit
+from tests.support.scenes.coordinator import Running, claim, make_folder, refusal, run_job, submit
 
 pytestmark = pytest.mark.slow
 
@@ -116,3 +116,30 @@ async def test_an_abandoned_submit_stops_counting_and_then_expires(running, owne
     await running.server.job_requests.retention.sweep()
     assert await states(alice) == {abandoned: "expired", slow: "submitted", third: "submitted"}
     assert stored(running) == {slow}
+
+
+async def test_the_checkpoints_of_a_cancelled_job_stay_as_long_as_the_job_also_without_the_database(
+    running, committee, owner, alice, worker, clock
+):
+    job = await run_job(owner, alice)
+    await claim(worker, job)
+    for clock.ahead, kind in enumerate(("ckpt-b", "ckpt-a")):
+        await worker.upload(job, kind, kind.encode())
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
+    clock.ahead = 2 * 86400 - 100
+    await running.server.job_requests.retention.sweep()
+    await running.stop()
+    clock.ahead = 10
+    for file in running.config.directory.glob("coordinator.db*"):
+        file.unlink()
+    rebuilt = await Running.again(running.config, committee, clock=clock)
+    try:
+        alice = rebuilt.caller("owner", owner.name)
+        listed = (await alice.jobs.Get(pb.GetJobRequest(job_id=job))).checkpoints.stored
+        assert [await alice.download(job, state.kind) for state in listed] == [b"ckpt-a", b"ckpt-b"]
+        assert (await refusal(rebuilt.caller("owner", "bob").download(job, "ckpt-a"))).reason is Reason.NOT_FOUND
+        clock.ahead = 2 * 86400 + 100
+        await rebuilt.server.job_requests.retention.sweep()
+        assert stored(rebuilt) == set()
+    finally:
+        await rebuilt.stop()

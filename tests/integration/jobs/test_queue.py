@@ -157,6 +157,20 @@ async def test_only_the_worker_of_a_job_reaches_its_checkpoint_and_log(running, 
     assert (await refusal(worker.workers.AppendLog(append))).reason is Reason.TOO_LARGE
 
 
+async def test_an_owner_gives_a_first_checkpoint_only_to_a_job_whose_manifest_shows_that(running, owner, alice, worker):
+    assert (await refusal(alice.upload(await submit(alice, owner), "ckpt-a", b"unseen"))).reason is Reason.ROLE
+    job = await submit(alice, owner, options=JobOptions(env={"RESUMED_FROM_JOB": "a" * 26}))
+    for kind in ("ckpt-a1", "part-1", "result"):
+        assert (await refusal(alice.upload(job, kind, b"state"))).reason is Reason.ROLE
+    await alice.upload(job, "ckpt-a", b"state")
+    await alice.upload(job, "bundle", b"x")
+    await alice.jobs.Commit(pb.CommitRequest(job_id=job, opening=owner.opening(job, b"x")))
+    assert (await refusal(alice.upload(job, "ckpt-b", b"later"))).reason is Reason.STATE
+    assert (await refusal(ask(worker, features=["env"]))).reason is Reason.NOT_FOUND
+    assert await ask(worker, features=["env", "resume"]) == job
+    assert await worker.download(job, "ckpt-a") == b"state"
+
+
 async def test_checkpoints_outlast_many_crashes_but_no_quarantine(running, owner, alice, worker):
     job = await ready(owner, alice)
     await claim(worker)

@@ -13,9 +13,10 @@ class Folder:
         self.now = 0
         self.steps = TrainingSteps(lambda: self.now)
 
-    def may_be_saved(self, *steps, after=0):
+    def may_be_saved(self, *steps, after=0, has_exited=False):
         self.now += after
-        return self.steps.are_complete({path: size for step in steps for path, size in step.items()})
+        sizes = {path: size for step in steps for path, size in step.items()}
+        return self.steps.are_complete(sizes, has_exited=has_exited)
 
 
 def step(name, files, size=1):
@@ -63,6 +64,37 @@ def test_its_later_steps_count_when_they_have_as_many_files(earlier):
     folder.may_be_saved(step("checkpoint_1", OTHER))
     assert not folder.may_be_saved(earlier, step("checkpoint_2", OTHER[:2]))
     assert folder.may_be_saved(earlier, step("checkpoint_2", OTHER))
+
+
+@pytest.mark.parametrize("earlier", [step("step_1", OTHER), {}], ids=["kept", "deleted first"])
+def test_a_step_whose_last_file_is_still_empty_never_counts(earlier):
+    folder, opened = Folder(), step("step_2", OTHER[:2], size=100) | step("step_2", OTHER[2:], size=0)
+    folder.may_be_saved(step("step_1", OTHER))
+    folder.may_be_saved(earlier)
+    assert not folder.may_be_saved(earlier, opened)
+    assert not folder.may_be_saved(earlier, opened, after=86400, has_exited=True)
+    assert folder.may_be_saved(earlier, opened | step("step_2", OTHER[2:]))
+
+
+def test_a_step_that_is_smaller_than_the_one_before_it_must_stop_growing_first():
+    folder, earlier = Folder(), step("step_1", OTHER, size=100)
+    half = step("step_2", OTHER[:2], size=100) | step("step_2", OTHER[2:], size=50)
+    assert not folder.may_be_saved(earlier, half, has_exited=True)
+    assert folder.may_be_saved(earlier, half, after=30)
+
+
+def test_an_empty_marker_delays_only_the_first_step():
+    folder, first = Folder(), step("step_1", OTHER) | {"step_1/_SUCCESS": 0}
+    assert not folder.may_be_saved(first)
+    assert not folder.may_be_saved(first, after=899)
+    assert folder.may_be_saved(first, after=1)
+    assert not folder.may_be_saved(first, step("step_2", OTHER))
+    assert folder.may_be_saved(first, step("step_2", OTHER) | {"step_2/_SUCCESS": 0})
+
+
+def test_a_first_step_needs_no_pause_if_the_program_has_exited():
+    assert Folder().may_be_saved(step("step_1", OTHER), has_exited=True)
+    assert not Folder().may_be_saved(step("checkpoint-1", TRAINER[:-1]), has_exited=True)
 
 
 def test_other_names_never_wait():

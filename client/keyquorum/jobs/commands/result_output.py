@@ -63,6 +63,8 @@ def explain_failure(error: JobFailedError, folder: Path | None, *, as_json: bool
         output.note("The end of the job's log:")
         for line in lines:
             output.detail(f"  | {line}", err=True)
+    if result.statement.outcome == "timeout" and not as_json:
+        output.note(f"If it has saved a checkpoint, continue with: keyquorum job submit DIR --resume {result.job_id}")
 
 
 def show(result: Result, saved: Sequence[str]) -> None:

@@ -45,11 +45,12 @@ from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.stored import idempotency
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.inline_artifacts import Places, places_of, read_small, states_of, store_with
-from keyquorum_coordinator.jobs.stored.live_artifacts import LogPiece, pieces_after
+from keyquorum_coordinator.jobs.stored.live_artifacts import LogPiece, checkpoints_of, pieces_after
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent
 from keyquorum_coordinator.jobs.stored.states import FINAL, JobState
 from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore, all_of, load_job
 from keyquorum_coordinator.jobs.stored.uncommitted import upload_awaited
+from keyquorum_coordinator.jobs.stored.uploads import ArtifactState
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
@@ -258,6 +259,12 @@ class JobRequests:
     async def owned(self, peer: AuthenticatedPeer, job_id: str) -> StoredJob:
         """The caller's job. Raises ``NOT_FOUND`` for a missing job and for another owner's."""
         return require_owned(peer, await self.jobs.get(job_id))
+
+    async def last_checkpoints(self, job: StoredJob) -> list[ArtifactState]:
+        """The checkpoints of a job that has ended without completing, the newest first."""
+        if job.state not in FINAL or job.state is JobState.COMPLETED:
+            return []
+        return await self.jobs.database.read(lambda session: checkpoints_of(session, job.job_id))
 
     async def with_tag(self, peer: AuthenticatedPeer, tag: bytes) -> list[StoredJob]:
         """The caller's job with this idempotency tag, or none. A committed one outlasts the database."""

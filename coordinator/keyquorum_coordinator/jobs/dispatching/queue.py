@@ -11,7 +11,7 @@ import heapq
 import itertools
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, lru_cache, partial
 from typing import Final
 
@@ -19,9 +19,11 @@ from sqlalchemy import Select, bindparam, func, select, tuple_
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.dispatching.matching import JobRequirements
+from keyquorum_coordinator.jobs.stored.live_artifacts import is_resumed
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.storage.database import Database, JobRow
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.job.live_artifacts import RESUME_FEATURE
 from keyquorum_core.job.manifest import peek_manifest
 
 MAX_PRIORITY: Final = 100
@@ -161,9 +163,11 @@ def _read_needs(session: Session, job_id: str) -> JobRequirements | None:
     """None for a job that a coordinator of a later release admitted. It must not block the others."""
     envelope = session.scalar(_MANIFEST, {"job": job_id}) or b""
     try:
-        return _shared(JobRequirements.of(peek_manifest(envelope)))
+        needs = JobRequirements.of(peek_manifest(envelope))
     except MalformedError:
         return None
+    # A worker of release 0.5 can fail to show a restored checkpoint to the job.
+    return _shared(replace(needs, features=needs.features | {RESUME_FEATURE}) if is_resumed(session, job_id) else needs)
 
 
 @lru_cache(maxsize=1024)

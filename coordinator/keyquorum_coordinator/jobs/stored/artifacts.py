@@ -42,12 +42,12 @@ from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, stored
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import RETRY_AFTER, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.times import duration
 
 PART: Final = 8 << 20
-CHECKPOINTS: Final = ("ckpt-a", "ckpt-b")
-KINDS: Final = ("bundle", "result", "log", SHARED_KIND, *APART_KINDS, *CHECKPOINTS)
+KINDS: Final = ("bundle", "result", "log", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS)
 _MAX_UPLOADS: Final = 32
 _PARALLEL_READS: Final = 4
 _MAX_KNOWN: Final = 256

@@ -12,7 +12,7 @@ from keyquorum_coordinator.jobs.stored import ranks as seats
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, state_of
 from keyquorum_coordinator.storage import plain_sql
-from keyquorum_coordinator.storage.database import ArtifactRow, EventRow, LogPieceRow
+from keyquorum_coordinator.storage.database import ArtifactRow, EventRow, JobRow, LogPieceRow
 from keyquorum_core.encoding.names import SHA256_HEX, check, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import ciphertext_size
@@ -96,6 +96,11 @@ def checkpoints_of(session: Session, job_id: str, rank: int = 0) -> list[Artifac
     return [state_of(session, job_id, kind_of(kind, rank)) for kind in kinds]
 
 
+def is_resumed(session: Session, job_id: str) -> bool:
+    """Whether the job has the checkpoint that its owner has given it, and has not run yet."""
+    return session.scalar(_FROM_OWNER, {"job": job_id}) is not None
+
+
 def made_progress(session: Session, job_id: str) -> bool:
     """Whether the job's latest attempt has stored a checkpoint, with the part of every rank."""
     claimed = select(func.max(EventRow.time)).where(EventRow.job_id == job_id, EventRow.state == JobState.CLAIMED)
@@ -114,6 +119,12 @@ def _checkpoints(job_id: str | BindParameter[str]) -> tuple[ColumnElement[bool],
     return ArtifactRow.job_id == job_id, ArtifactRow.kind.in_(CHECKPOINT_KINDS), ArtifactRow.complete.is_(True)
 
 
+_FROM_OWNER: Final = (
+    select(ArtifactRow.kind)
+    .join(JobRow)
+    .where(*_checkpoints(bindparam("job")), JobRow.attempts == 0, ArtifactRow.updated_at <= JobRow.ready_at)
+    .limit(1)
+)
 _NEWEST_FIRST: Final = (
     select(ArtifactRow.kind).where(*_checkpoints(bindparam("job"))).order_by(ArtifactRow.updated_at.desc())
 )

@@ -6,6 +6,7 @@ import asyncio
 import io
 import signal
 import tempfile
+import threading
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -22,6 +23,7 @@ from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
 from keyquorum_gpu_worker.data.data_sets import JobData
 from keyquorum_gpu_worker.jobs.attempt.bundle import find_bundle, revealed, stored_apart
 from keyquorum_gpu_worker.jobs.attempt.channel import JobChannel
+from keyquorum_gpu_worker.jobs.attempt.checkpoints import LastCheckpoint
 from keyquorum_gpu_worker.jobs.attempt.context import JobInterruptedError, JobLostError, Surroundings
 from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
 from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_outputs
@@ -32,9 +34,10 @@ from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.sandbox.early_start import HeadStart
+from keyquorum_gpu_worker.sandbox.limits import Grace
 from keyquorum_gpu_worker.sandbox.runner import JobRun, run_job
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure
-from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
+from keyquorum_gpu_worker.sandbox.specification import GRACE_SECONDS, Setup, choose_user
 from keyquorum_gpu_worker.sharing.held_results import HeldResultWriter
 
 _TERMINATED = frozenset({-signal.SIGTERM, 128 + signal.SIGTERM, -signal.SIGKILL})
@@ -82,6 +85,8 @@ class Execution:
         self._interim = interim
         self._data = data
         self._begun = False
+        self.last_checkpoint: LastCheckpoint | None = None
+        """The caller of :meth:`run` uploads it."""
         self._is_private = documents.manifest.options.private
         # The coordinator's store accepts a log that is only a little larger than the output limit.
         self._log_bytes = min(around.log_bytes, (documents.manifest.resources.output_mib + 3) << 20)
@@ -118,7 +123,8 @@ class Execution:
                 self._enter("running")
                 log, checkpoints = not data.restricted, not data.granted
                 async with self._interim.during(self._key, folder, user, log=log, checkpoints=checkpoints):
-                    end.take(await self._run(folder, user, environment))
+                    end.take(run := await self._run(folder, user, environment))
+                    self.last_checkpoint = await self._interim.seal_last(run, folder, files)
                 self._enter("uploading")
                 await self._ended(folder)
                 if holder is None:
@@ -229,6 +235,9 @@ class Execution:
         setup = Setup(gpus=take_gpus(self._with.gpus, manifest.resources.gpus), mounts=self._data.mounts)
         if self._channel is not None:
             setup = replace(setup, egress={CHANNEL: self._channel.serve})
+        # A grantee could use SIGTERM to skip a step of reviewed code, and such a job has no checkpoint to save.
+        self._stop.grace_asked = asked = threading.Event()
+        grace = Grace(asked=asked) if self._data.restricted else Grace(self._grace_seconds, asked)
         # The job runs in a thread. This always waits until the thread ends, so that no job outlives its folder.
         running = asyncio.get_running_loop().run_in_executor(
             None,
@@ -244,6 +253,7 @@ class Execution:
                 printed=self._interim.printed,
                 setup=self._setup(environment.complete(setup, self._end.log)),
                 begun=self._head_start,
+                grace=grace,
             ),
         )
         try:
@@ -260,6 +270,10 @@ class Execution:
             if running.exception() is None:
                 wipe(running.result().log)
             raise
+        finally:
+            self._stop.grace_asked = None
+            if asked.is_set():
+                self._stop.set()
         # The worker's host reads this log, and may be the grantee's.
         how = {} if self._data.reviewers else {"outcome": run.outcome, "exit_code": run.exit_code}
         self._with.said("job ended", {**how, "seconds": run.seconds})
@@ -270,6 +284,11 @@ class Execution:
             wipe(run.log)
             raise JobLostError(Reason.STATE, run.reason)
         return run
+
+    def _grace_seconds(self) -> float:
+        """The lease of a cancelled job is not renewed, and what the job leaves must be encrypted before it expires."""
+        lease = self._stop.lease
+        return min(GRACE_SECONDS, lease.left / 2) if self._beat.cancelled and lease is not None else GRACE_SECONDS
 
     async def _is_interrupted(self, run: JobRun) -> bool:
         """Slurm sends SIGTERM to every process of a step. That is no failure of the job."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from typing import Final
 
@@ -16,10 +16,11 @@ from keyquorum_gpu_worker.cluster.documents import JobDocuments
 from keyquorum_gpu_worker.cluster.heartbeat import Heartbeat
 from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
 from keyquorum_gpu_worker.cluster.transfer import patient
-from keyquorum_gpu_worker.jobs.attempt.checkpoints import Checkpoints
+from keyquorum_gpu_worker.jobs.attempt.checkpoints import Checkpoints, LastCheckpoint
 from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
 from keyquorum_gpu_worker.jobs.attempt.snapshot import CheckpointSnapshots
 from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.sandbox.runner import JobRun
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.retry import insist
@@ -49,6 +50,7 @@ class Interim:
         self._telemetry = telemetry
         self._unsent = bytearray()
         self._lock = threading.Lock()
+        self._saving: tuple[Checkpoints, asyncio.Task[None]] | None = None
 
     def printed(self, data: bytes) -> None:
         """Take the next part of the job's log. Any thread may call this."""
@@ -70,15 +72,31 @@ class Interim:
                 if checkpoints:
                     restored = await self._restored(key, folder, user)
                     tasks.append(asyncio.create_task(restored.keep_saving(folder.path)))
+                    self._saving = restored, tasks[-1]
                 if log:
                     tasks.append(asyncio.create_task(self._send_log(key.purpose_key("telemetry"))))
             yield
         finally:
+            self._saving = None
             for task in tasks:
                 task.cancel()
             wipe(self._unsent)
             if tasks:
                 await asyncio.wait(tasks)
+
+    async def seal_last(self, run: JobRun, folder: ScratchFolder, files: ExitStack) -> LastCheckpoint | None:
+        """Encrypt the checkpoint that a job without success has left, if it is new and complete. ``files`` closes it.
+
+        Call this in the block of :meth:`during`."""
+        if self._saving is None or not self._has_failed(run):
+            return None
+        checkpoints, saving = self._saving
+        saving.cancel()
+        await asyncio.wait([saving])
+        return await checkpoints.seal_last(run, folder.path, files)
+
+    def _has_failed(self, run: JobRun) -> bool:
+        return run.outcome != "completed"
 
     def _checkpoints(self, key: DerivedKey, folder: ScratchFolder) -> Checkpoints:
         documents = self._documents

@@ -19,12 +19,13 @@ from typing import BinaryIO, Final, NamedTuple
 from keyquorum_core.encoding.streams import ByteSource
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
-from keyquorum_core.job.bundle import BundleLimits, read_bundle, write_bundle
+from keyquorum_core.job.bundle import read_bundle, write_bundle
+from keyquorum_core.job.live_artifacts import MAX_ENTRIES, checkpoint_limits
 from keyquorum_gpu_worker.sandbox.scratch import MAX_DEPTH, ScratchFolder, failure, remove_tree
 
-MAX_ENTRIES: Final = 4096
 _UNFINISHED: Final = ".tmp"
 _QUIET_SECONDS: Final = 0.25  # a program that is in the middle of a file writes to it again within this time
+_LAST_SECONDS: Final = 2.0  # also covers the time that the worker needs to end the job's processes
 
 
 class FilesChangedError(Exception):
@@ -56,7 +57,7 @@ class CheckpointSnapshots:
         self._private = folder.path / "snapshot"
         self._key = key
         self._bound = bound
-        self._limits = BundleLimits(MAX_ENTRIES, most_bytes, most_bytes)
+        self._limits = checkpoint_limits(most_bytes)
 
     def listing(self, each: Callable[[str, int, str, os.stat_result], None] = lambda *entry: None) -> Listing:
         """Everything in the folder except folders. ``each`` gets the path, its folder's descriptor, name and status.
@@ -90,6 +91,16 @@ class CheckpointSnapshots:
         except (FileNotFoundError, NotADirectoryError):
             raise FilesChangedError from None
         return out
+
+    def was_being_written(self, listing: Listing, ended_at: float) -> bool:
+        """Whether the program was writing into one of these files just before the unix time ``ended_at``.
+
+        A file that got its name by a rename is complete. Its folder has then changed after it."""
+        recent = {path: stamp for path, stamp in listing.items() if stamp.modified / 1e9 > ended_at - _LAST_SECONDS}
+        return any(
+            not stamp.size or stamp.modified > (self._folder / path).parent.lstat().st_mtime_ns
+            for path, stamp in recent.items()
+        )
 
     def seal(self, sink: BinaryIO, expected: Listing | None = None) -> Listing:
         """Write the encrypted folder to ``sink``. Raises as :meth:`listing` does, and ``BUNDLE`` for a name or a size
@@ -145,9 +156,11 @@ class CheckpointSnapshots:
                         shutil.copyfileobj(file.reader, out, 1 << 20)
                     path.chmod(0o700 if file.executable else 0o600)
             if user is not None:
-                for path in (*self._private.rglob("*"), self._private):
+                for path in self._private.rglob("*"):
                     os.chown(path, user, user)
-            self._private.replace(self._folder)
+            # The folder itself must stay, because a sandbox that was built ahead of the job has mounted it.
+            for path in list(self._private.iterdir()):
+                path.rename(self._folder / path.name)
             return self.listing()
         except OSError as error:
             raise failure("the checkpoint could not be unpacked", error) from None

@@ -16,9 +16,10 @@ from keyquorum_gpu_worker.jobs.attempt.outputs import JobOutputs, collect_output
 from keyquorum_gpu_worker.jobs.environment.provider import Environment, Provider
 from keyquorum_gpu_worker.jobs.plaintext import unpack
 from keyquorum_gpu_worker.machine.gpus import find_gpus, take_gpus
+from keyquorum_gpu_worker.sandbox.limits import Grace
 from keyquorum_gpu_worker.sandbox.runner import JobRun, run_job
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, choose_base, sweep
-from keyquorum_gpu_worker.sandbox.specification import Setup, choose_user
+from keyquorum_gpu_worker.sandbox.specification import GRACE_SECONDS, Setup, choose_user
 
 
 def copy_sample(sample: Path, target: Path, user: int | None) -> None:
@@ -67,9 +68,16 @@ def try_job(
             except KeyquorumError:
                 printed(bytes(log))
                 raise
-            resources = manifest.resources
+            resources, grace = manifest.resources, Grace(lambda: GRACE_SECONDS)
             run = run_job(
-                manifest.entrypoint, folder, resources, user=user, cancelled=stop, printed=printed, setup=setup
+                manifest.entrypoint,
+                folder,
+                resources,
+                user=user,
+                cancelled=stop,
+                printed=printed,
+                setup=setup,
+                grace=grace,
             )
             yield run, collect_outputs(folder, resources.output_mib << 20)
         finally:

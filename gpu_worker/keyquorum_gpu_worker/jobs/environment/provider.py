@@ -15,6 +15,7 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, SOFTWARE, ImageConfig, read_secrets
+from keyquorum_core.job.live_artifacts import RESUME_FEATURE
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
 from keyquorum_core.job.shared_fields import CHANNEL
@@ -31,7 +32,7 @@ from keyquorum_gpu_worker.sandbox.specification import PATH, Setup
 from keyquorum_runtime.disk.files import read_bytes
 
 ALWAYS = frozenset(
-    {"env", "packed", "sealed_key", "folder_of", "apart", "executables", "zstd", *MANIFEST_FORMATS}
+    {"env", "packed", "sealed_key", "folder_of", "apart", "executables", "zstd", RESUME_FEATURE, *MANIFEST_FORMATS}
     | {platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}
 )
 """The features that need nothing from the kernel."""

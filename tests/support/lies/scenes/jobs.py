@@ -25,6 +25,14 @@ def run_job(me: Person) -> None:
     assert me.client.wait(me.facts.id, timeout=240) == "completed"
 
 
+def _fail_with_checkpoint(me: Person) -> None:
+    folder = job_folder(me)
+    program = (folder / "main.py").read_text().replace("KEYQUORUM_OUTPUT", "KEYQUORUM_CHECKPOINT")
+    (folder / "main.py").write_text(f"{program}; raise SystemExit(1)")
+    me.facts.text, me.facts.id = folder.name, me.client.submit(folder, key=KEY).id
+    assert me.client.wait(me.facts.id, timeout=240) == "failed"
+
+
 def _result(me: Person) -> str:
     with me.client.result(me.facts.id) as result:
         return result.files["name"].decode()
@@ -108,6 +116,15 @@ JOBS = [
         change=run_packed,
         truth=lambda me: me.facts.job.name,
         ways={"fetch_packed": _unpacked(fetch_packed), "job fetch": _unpacked(command("job fetch {id} --out {out}"))},
+    ),
+    Resolving(
+        prepare=_fail_with_checkpoint,
+        change=_fail_with_checkpoint,
+        truth=lambda me: me.facts.text,
+        ways={
+            "fetch_checkpoint": lambda me: me.client.fetch_checkpoint(me.facts.id, me.path())[0].read_text(),
+            "job checkpoint": command("job checkpoint {id} --out {out}", lambda said, out: (out / "name").read_text()),
+        },
     ),
     Resolving(
         prepare=run_job,

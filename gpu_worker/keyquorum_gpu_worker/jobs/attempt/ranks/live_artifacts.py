@@ -2,6 +2,8 @@
 
 A checkpoint has a part for each rank. Every rank first lists its folder. Only when all have done so, each takes a
 snapshot, which must still have that listing. So there was one moment at which all folders were as the parts say.
+
+When a job fails, all ranks wait until their programs have ended, and then agree on a last checkpoint in one step.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import os
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +22,7 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.encoding.streams import ByteSource, fill
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
-from keyquorum_core.job.ranks import kind_of, line_start, rank_checkpoint_binding
+from keyquorum_core.job.ranks import LABEL_BYTES, RankNote, kind_of, line_start, rank_checkpoint_binding
 from keyquorum_gpu_worker.cluster.documents import JobDocuments
 from keyquorum_gpu_worker.cluster.heartbeat import Heartbeat
 from keyquorum_gpu_worker.cluster.telemetry import TelemetrySender
@@ -27,13 +30,18 @@ from keyquorum_gpu_worker.cluster.transfer import download_through
 from keyquorum_gpu_worker.jobs.attempt.checkpoints import Checkpoints
 from keyquorum_gpu_worker.jobs.attempt.context import Surroundings
 from keyquorum_gpu_worker.jobs.attempt.live_artifacts import Interim
-from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import Meeting
+from keyquorum_gpu_worker.jobs.attempt.ranks.meeting import ENDED, Meeting
 from keyquorum_gpu_worker.jobs.attempt.snapshot import CheckpointSnapshots, FilesChangedError, Listing
+from keyquorum_gpu_worker.sandbox.runner import JobRun
 from keyquorum_gpu_worker.sandbox.scratch import ScratchFolder, failure, remove_tree
+from keyquorum_gpu_worker.sandbox.specification import GRACE_SECONDS
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import UnverifiedValue
 
-_LABEL_BYTES: Final = 32
+_LAST_STAGE: Final = 1 << 40
+_UNUSABLE, _UNCHANGED, _CHANGED = range(_LAST_STAGE, _LAST_STAGE + 3)
+"""The stages with which a rank says what its folder can add to the last checkpoint."""
+_AGREEING_SECONDS: Final = 10.0
 
 
 def log_room(around: Surroundings, documents: JobDocuments) -> int:
@@ -85,6 +93,9 @@ class RankInterim(Interim):
     def printed(self, data: bytes) -> None:
         super().printed(self._lines.marked(data))
 
+    def _has_failed(self, run: JobRun) -> bool:
+        return self._meeting.failed
+
     def _checkpoints(self, key: DerivedKey, folder: ScratchFolder) -> Checkpoints:
         return _RankCheckpoints(self._with, self._documents, key, folder, self._tell, self._meeting)
 
@@ -116,6 +127,7 @@ class _RankCheckpoints(Checkpoints):
         self._stage = 0
         self._listing: Listing | None = None
         self._label = b""
+        self._stored_kind = ""  # the artifact with this rank's newest part, also if other ranks lack theirs
 
     async def restore(self, stored: Sequence[pb.ArtifactState], user: int | None) -> bool:
         """Continue from the first checkpoint of which every rank has its part."""
@@ -129,8 +141,7 @@ class _RankCheckpoints(Checkpoints):
             tried = await meeting.all(lambda note, at=at: len(note.restored) > at)  # type: ignore[misc]
             # The coordinator could offer each rank another checkpoint, or none to some.
             if tried and all(note.restored[at] == label for note in meeting.notes):
-                self._kept = each.kind
-                self._tell("continues from a checkpoint")
+                self._continue_from(each.kind)
                 return True
             await asyncio.to_thread(self._empty, user)
         meeting.tell(restored=(*labels, "", "")[:2])
@@ -138,7 +149,7 @@ class _RankCheckpoints(Checkpoints):
 
     async def _fetch(self, stored: pb.ArtifactState, user: int | None) -> str:
         def unpack(source: ByteSource) -> tuple[str, Listing]:
-            label = bytearray(_LABEL_BYTES)
+            label = bytearray(LABEL_BYTES)
             fill(source, memoryview(label))
             return label.hex(), self._snapshots_of(bytes(label)).restore(source, user)
 
@@ -167,6 +178,8 @@ class _RankCheckpoints(Checkpoints):
 
     async def _wanted(self, due: float) -> bool:
         """Whether another rank has begun a checkpoint, or this rank's folder has changed."""
+        if self._meeting.failed:
+            return False
         if any(note.stage > self._stage for note in self._meeting.notes):
             return True
         if time.monotonic() < due and not self._with.draining():
@@ -177,7 +190,7 @@ class _RankCheckpoints(Checkpoints):
         """None if the folder cannot be saved now. An emptied folder replaces no checkpoint."""
         try:
             listing = self._snapshots.listing()
-            self._require_complete_steps(listing)
+            self._require_complete(listing)
         except (FilesChangedError, KeyquorumError, OSError):
             return None
         return None if self._saved and not listing else listing
@@ -201,6 +214,8 @@ class _RankCheckpoints(Checkpoints):
         except (FilesChangedError, KeyquorumError, OSError):
             await self._step()  # the others wait for this rank
             raise
+        if stored is not None:
+            self._stored_kind = stored[1]
         await self._step(saved=stored is not None)
         if stored is None or any(note.saved != self._stage for note in self._meeting.notes):
             raise FilesChangedError
@@ -208,7 +223,33 @@ class _RankCheckpoints(Checkpoints):
         return True
 
     def _snapshot(self, file: io.BufferedRandom) -> Listing | None:
-        if self._listing is None:
-            return None
+        return None if self._listing is None else self._write(file, self._listing)
+
+    def _write(self, file: io.BufferedRandom, listing: Listing) -> Listing:
         file.write(self._label)
-        return self._snapshots.seal(file, self._listing)
+        return self._snapshots.seal(file, listing)
+
+    async def _agree_on_last(self, listing: Listing | None) -> Listing | None:
+        """There is a last checkpoint if every rank's folder is complete, and one of them has changed."""
+        meeting = self._meeting
+        own = _UNUSABLE if listing is None else _UNCHANGED if listing == self._saved else _CHANGED
+        meeting.tell(stage=own, failed=True)
+        await self._wait(lambda note: note.step == ENDED, GRACE_SECONDS + _AGREEING_SECONDS)
+        await self._wait(lambda note: note.stage >= _LAST_STAGE, _AGREEING_SECONDS)
+        stages = {note.stage for note in meeting.notes}
+        if min(stages) <= _UNUSABLE or _CHANGED not in stages:
+            return None
+        # The failure may have come before this rank heard that the others had stored their parts too. These notes are
+        # final, so all ranks now spare the same checkpoint.
+        if self._stored_kind and len({note.saved for note in meeting.notes}) == 1:
+            self._kept = self._stored_kind
+        self._label = meeting.attempt.label(_LAST_STAGE)
+        self._snapshots = self._snapshots_of(self._label)
+        return listing
+
+    async def _wait(self, reached: Callable[[RankNote], bool], seconds: float) -> None:
+        """Give up on a rank that has left the attempt, or does not answer."""
+        meeting = self._meeting
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await meeting.until(lambda: any(meeting.done) or all(map(reached, meeting.notes)))

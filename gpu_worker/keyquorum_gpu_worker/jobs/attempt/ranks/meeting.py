@@ -156,8 +156,8 @@ class Meeting:
         return not self.failed
 
     async def told(self) -> None:
-        """Wait until the coordinator has this rank's last step."""
-        await self.until(lambda: self._stored.step == self._own.step)
+        """Wait until the coordinator has this rank's last step and stage."""
+        await self.until(lambda: (self._stored.step, self._stored.stage) == (self._own.step, self._own.stage))
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Ask for notes more often, until ``condition`` holds."""
@@ -273,7 +273,9 @@ class Meeting:
             await asyncio.sleep(_WATCH_SECONDS)
             if not self.running:
                 continue
-            if self.failed:
+            if self.failed and self.leased:
+                self._stop.ask()
+            elif self.failed:
                 self._stop.set()
             elif not self.leased:
                 rank = min(self._leased_until, key=self._leased_until.__getitem__)
