@@ -40,6 +40,8 @@ class ServiceRecord:
     starting: tuple[str, ...] = ()
     """The agents in ``running`` that are still downloading files, installing packages, or waiting for their port to
     open."""
+    expected: tuple[str, ...] = ()
+    """The agents that have no lease yet, but have asked for one or were asked to try this version."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""

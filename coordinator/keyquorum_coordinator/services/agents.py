@@ -2,6 +2,9 @@
 
 A place gives no key and extends no lease: only custodians do that. It lasts as long as the agent's lease, but another
 agent can take it when its holder has fallen silent. Agents of release 0.2 do not report, and never count as silent.
+
+An update reserves a place in the new version for each agent of the earlier ones. The first agent that can try the new
+version keeps its place. The others go on with their version until the owner revokes it.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sqlalchemy import ColumnElement, delete, func, select, update
+from sqlalchemy import ColumnElement, Select, delete, func, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
@@ -23,6 +26,8 @@ _REPORT_SECONDS: Final = 3
 _REPORTS_PER_SECOND: Final = 100  # of all agents together; each is a write
 _MISSED_REPORTS: Final = 4
 _NAMED: Final = 3
+_FOR_TRIAL: Final = 0
+"""The number of a place that an update has reserved, until its agent asks for a lease."""
 
 
 def take_place(
@@ -35,10 +40,12 @@ def take_place(
     _drop(ReplicaRow.until < now, session)
     own = ReplicaRow.service_id == service_id
     place = session.get(ReplicaRow, (service_id, agent))
-    if place is None:
+    if place is None or place.number == _FOR_TRIAL:
         number = 1 + (session.scalar(select(func.max(ReplicaRow.number)).where(own)) or 0)
         until = now + _RESERVED_SECONDS
-        session.add(place := ReplicaRow(service_id=service_id, agent=agent, number=number, until=until, leased=False))
+        place = session.merge(ReplicaRow(service_id=service_id, agent=agent, number=number, until=until, leased=False))
+    if not place.leased:  # an update must not take a lease for a start
+        place.starting = reports
     place.silent_at = now + _MISSED_REPORTS * _pause(session) if reports else 0
     if listening and _is_surplus(service, place, session):
         _drop(own & ReplicaRow.leased & ReplicaRow.silent_at.between(1, now - 1), session)
@@ -47,7 +54,20 @@ def take_place(
         raise _no_place(service, session.scalars(ahead.limit(_NAMED)).all(), now)
 
 
-def stay(service_id: str, agent: str, now: int, session: Session, *, starting: bool = False) -> pb.StayResponse:
+def reserve_for_trial(service: ServiceRow, now: int, session: Session) -> None:
+    """Give each agent that runs an earlier version of this service a place in this one."""
+    earlier = _places_of_name(service).where(ServiceRow.number < service.number, ReplicaRow.leased)
+    running = sorted({place.agent for place in session.scalars(earlier) if _end_of(place)[0] >= now})
+    until = now + max(_RESERVED_SECONDS, _MISSED_REPORTS * _pause(session))
+    session.add_all(
+        ReplicaRow(service_id=service.service_id, agent=agent, number=_FOR_TRIAL, until=until, leased=False)
+        for agent in running
+    )
+
+
+def stay(
+    service_id: str, agent: str, now: int, session: Session, *, starting: bool = False, tries_updates: bool = False
+) -> pb.StayResponse:
     """Notes that an agent still runs. This never makes a place, or a worker could take all without any evidence."""
     place, pause = session.get(ReplicaRow, (service_id, agent)), _pause(session)
     if place is None or not place.leased:
@@ -55,7 +75,32 @@ def stay(service_id: str, agent: str, now: int, session: Session, *, starting: b
     place.silent_at = now + _MISSED_REPORTS * pause
     place.starting = starting
     service = session.get_one(ServiceRow, service_id)
-    return pb.StayResponse(seconds=pause, ask_again=service.revoked or _is_surplus(service, place, session))
+    if service.revoked:
+        return pb.StayResponse(seconds=pause, ask_again=True)
+    update_id = _update_to_try(service, agent, now, session, tries_updates=tries_updates)
+    return pb.StayResponse(seconds=pause, ask_again=_is_surplus(service, place, session), update=update_id)
+
+
+def _update_to_try(service: ServiceRow, agent: str, now: int, session: Session, *, tries_updates: bool) -> str:
+    """The id of the newer version in which this agent has a reserved place. No other agent then gets to try it."""
+    reserved = ReplicaRow.number == _FOR_TRIAL
+    newer = _places_of_name(service).where(ServiceRow.number > service.number, reserved, ReplicaRow.until >= now)
+    place = session.scalar(newer.where(ReplicaRow.agent == agent).order_by(ServiceRow.number.desc()).limit(1))
+    if place is None:
+        return ""
+    if not tries_updates:
+        session.delete(place)
+        return ""
+    session.execute(
+        delete(ReplicaRow).where(ReplicaRow.service_id == place.service_id, reserved, ReplicaRow.agent != agent)
+    )
+    return place.service_id
+
+
+def _places_of_name(service: ServiceRow) -> Select[ReplicaRow]:
+    """The places in all versions of this service that are not revoked."""
+    places = select(ReplicaRow).join(ServiceRow, ServiceRow.service_id == ReplicaRow.service_id)
+    return places.where(ServiceRow.owner == service.owner, ServiceRow.name == service.name, ~ServiceRow.revoked)
 
 
 def leased(service_id: str, agent: str, until: int, session: Session) -> None:
@@ -79,13 +124,16 @@ def leave(service_id: str, agent: str, session: Session, *, why: str = "", now: 
 
 def describe(service: ServiceRow, now: int, session: Session) -> pb.StoredService:
     """Who runs the service, and the latest stop."""
-    held = select(ReplicaRow).filter_by(service_id=service.service_id, leased=True).order_by(ReplicaRow.number)
-    places = [(place, _end_of(place)) for place in session.scalars(held)]
+    taken = session.scalars(
+        select(ReplicaRow).filter_by(service_id=service.service_id).order_by(ReplicaRow.number)
+    ).all()
+    places = [(place, _end_of(place)) for place in taken if place.leased]
     at, why = max([(service.stopped_at, service.stopped), *(end for _, end in places if end[0] < now)])
     running = [place for place, end in places if end[0] >= now]
     return pb.StoredService(
         running=[place.agent for place in running],
         starting=[place.agent for place in running if place.starting],
+        expected=[place.agent for place in taken if not place.leased and place.until >= now],
         stopped=why,
         stopped_at=at,
     )
@@ -97,6 +145,12 @@ def is_starting(service_id: str, now: int, session: Session) -> bool:
     return any(_end_of(place)[0] >= now for place in session.scalars(starting))
 
 
+def is_serving(service_id: str, now: int, session: Session) -> bool:
+    """Whether an agent with a lease has started this service."""
+    started = select(ReplicaRow).filter_by(service_id=service_id, leased=True, starting=False)
+    return any(_end_of(place)[0] >= now for place in session.scalars(started))
+
+
 def _pause(session: Session) -> int:
     agents = session.execute(select(func.count()).select_from(ReplicaRow)).scalar_one()
     return max(_REPORT_SECONDS, agents // _REPORTS_PER_SECOND)
@@ -104,6 +158,7 @@ def _pause(session: Session) -> int:
 
 def _is_surplus(service: ServiceRow, place: ReplicaRow, session: Session) -> bool:
     ahead = select(func.count()).where(ReplicaRow.service_id == service.service_id, ReplicaRow.number < place.number)
+    ahead = ahead.where(ReplicaRow.number != _FOR_TRIAL)
     return session.execute(ahead).scalar_one() >= _most(service)
 
 

@@ -12,7 +12,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.row_updates import check_quarantine
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
-from keyquorum_coordinator.services.agents import describe
+from keyquorum_coordinator.services.agents import describe, is_serving, reserve_for_trial
 from keyquorum_coordinator.services.tables import ReplicaRow, ServiceRow
 from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.generations import generation_of
@@ -57,6 +57,8 @@ def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, sess
             bundle=request.bundle,
         )
         session.add(row)
+        if request.trial:
+            reserve_for_trial(row, now, session)
         durable_objects.changed(session, durable_objects.SERVICE, row.service_id)
     return _message(row, now, session)
 
@@ -131,6 +133,14 @@ def with_port(reference: str, now: int, session: Session) -> str:
     if row is None or not peek_manifest(row.manifest).service.port:
         raise StateError(Reason.NOT_FOUND, f"there is no service {reference} with a port")
     _require_in_force(row, now)
+    if reference == row.service_id or is_serving(row.service_id, now, session):
+        return row.service_id
+    # During an update, callers reach the earlier version until the new one has started.
+    in_force = select(ServiceRow).filter_by(owner=row.owner, name=row.name, revoked=False)
+    earlier = in_force.where(ServiceRow.number < row.number, ServiceRow.not_after > now)
+    for version in session.scalars(earlier.order_by(ServiceRow.number.desc())).all():
+        if is_serving(version.service_id, now, session) and peek_manifest(version.manifest).service.port:
+            return version.service_id
     return row.service_id
 
 

@@ -30,7 +30,7 @@ class ServiceFolder:
 
     @property
     def next_files(self) -> Path:
-        """Where the files of a newer version are written while the present one runs."""
+        """The files of the version that does not run: a newer one until it starts, and then the earlier one."""
         return self.path / "files.next"
 
     @property
@@ -88,12 +88,16 @@ class ServiceFolder:
         """Erase the present version's files before ``next_files`` is complete."""
         _erase(self.files)
 
-    def switch(self) -> None:
-        """Put ``next_files`` in the place of ``files``, and erase those."""
+    def erase_next_files(self) -> None:
+        _erase(self.next_files)
+
+    def swap(self) -> None:
+        """Exchange ``next_files`` with ``files``, which may be missing."""
         with suppress(FileNotFoundError):
             self.files.rename(self._old_files)
         self.next_files.rename(self.files)
-        _erase(self._old_files)
+        with suppress(FileNotFoundError):
+            self._old_files.rename(self.next_files)
 
     def erase(self) -> None:
         """Remove everything."""

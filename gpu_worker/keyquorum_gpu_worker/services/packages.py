@@ -69,6 +69,7 @@ class ServicePackages:
         try:
             install(source, None, folder, folder.free_bytes(), user, stop, log)
         except RefusedError as error:
+            folder.remove()
             if error.reason is not Reason.JOB_FAILED:
                 raise
             raise RefusedError(

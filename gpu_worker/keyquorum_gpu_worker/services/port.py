@@ -29,10 +29,10 @@ class CommandPort:
         self._reading = asyncio.Lock()
         self._next_reading: asyncio.Task[dict[str, int]] | None = None
 
-    async def wait_for_listener(self) -> None:
+    async def wait_for_listener(self, *, without_limit: bool = False) -> None:
         """Wait while the command starts. After a limit, callers should rather learn that it does not listen."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(_START_SECONDS):
+            async with asyncio.timeout(None if without_limit else _START_SECONDS):
                 while not await self._present_listeners():  # noqa: ASYNC110 - the kernel has no event for this
                     await asyncio.sleep(_LOOK_SECONDS)
 

@@ -4,6 +4,8 @@ The agent sends it lines of JSON: the lease's deadline, the command, and ``stop`
 the deadline, or when the connection closes, the command gets SIGTERM, then SIGKILL, and the files are erased. With a
 command, the keeper is the first process of a process namespace. If it is killed too, the kernel kills all processes of
 the command.
+
+The keeper also ends when the command exits, unless the command is ``on_trial``. The agent can then start another one.
 """
 
 from __future__ import annotations
@@ -102,7 +104,7 @@ class _KeyAgent:
     def __init__(self, agent: socket.socket) -> None:
         self._agent = agent
         self._until, self._stop_seconds = math.inf, 0
-        self._command = 0
+        self._command, self._on_trial = 0, False
         self._signals, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
@@ -130,6 +132,7 @@ class _KeyAgent:
                 *lines, pending = (pending + data).split(b"\n")
                 for message in map(json.loads, lines):
                     if "command" in message:
+                        self._on_trial = message.get("on_trial", False)
                         self._start(ConfinedCommand(**message["command"]))
                     elif "stop" in message:
                         self._stop()
@@ -143,7 +146,9 @@ class _KeyAgent:
                         self._until, self._stop_seconds = message["until"], message["stop_seconds"]
             if self._command and (status := self._reap()[1].get(self._command)) is not None:
                 _say(self._agent, status=status if status >= 0 else 128 - status, signal=max(0, -status))
-                return
+                if not self._on_trial:
+                    return
+                self._command = 0
 
     def _start(self, command: ConfinedCommand) -> None:
         self._command = os.fork()

@@ -27,21 +27,25 @@ class CreateServiceRequest(_message.Message):
     MANIFEST_FIELD_NUMBER: _builtins.int
     BUNDLE_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    TRIAL_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     bundle: _builtins.bytes
     """The encrypted files and secrets."""
     replicas: _builtins.int
     """If it is absent, there is no limit."""
+    trial: _builtins.bool
+    """Ask one of the agents that run an earlier version of this name to try this one."""
     def __init__(
         self,
         *,
         manifest: _builtins.bytes = ...,
         bundle: _builtins.bytes = ...,
         replicas: _builtins.int | None = ...,
+        trial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "replicas", b"replicas"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "bundle", b"bundle", "manifest", b"manifest", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "bundle", b"bundle", "manifest", b"manifest", "replicas", b"replicas", "trial", b"trial"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
@@ -62,6 +66,7 @@ class StoredService(_message.Message):
     STOPPED_FIELD_NUMBER: _builtins.int
     STOPPED_AT_FIELD_NUMBER: _builtins.int
     STARTING_FIELD_NUMBER: _builtins.int
+    EXPECTED_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     revoked: _builtins.bool
     replicas: _builtins.int
@@ -80,6 +85,10 @@ class StoredService(_message.Message):
     def starting(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Those of `running` that still download files or install packages."""
 
+    @_builtins.property
+    def expected(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The agents that have a place but no lease yet, such as those that were asked to try this version."""
+
     def __init__(
         self,
         *,
@@ -92,10 +101,11 @@ class StoredService(_message.Message):
         stopped: _builtins.str = ...,
         stopped_at: _builtins.int = ...,
         starting: _abc.Iterable[_builtins.str] | None = ...,
+        expected: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "replicas", b"replicas"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "manifest", b"manifest", "number", b"number", "problem", b"problem", "replicas", b"replicas", "revoked", b"revoked", "running", b"running", "starting", b"starting", "stopped", b"stopped", "stopped_at", b"stopped_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "expected", b"expected", "manifest", b"manifest", "number", b"number", "problem", b"problem", "replicas", b"replicas", "revoked", b"revoked", "running", b"running", "starting", b"starting", "stopped", b"stopped", "stopped_at", b"stopped_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
@@ -270,20 +280,24 @@ class StayRequest(_message.Message):
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     INSTANCE_FIELD_NUMBER: _builtins.int
     STARTING_FIELD_NUMBER: _builtins.int
+    TRIES_UPDATES_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     instance: _builtins.str
     starting: _builtins.bool
     """The agent still downloads files or installs packages."""
+    tries_updates: _builtins.bool
+    """The agent can try a newer version, and return to this one if that fails."""
     def __init__(
         self,
         *,
         service_id: _builtins.str = ...,
         instance: _builtins.str = ...,
         starting: _builtins.bool = ...,
+        tries_updates: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "service_id", b"service_id", "starting", b"starting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "service_id", b"service_id", "starting", b"starting", "tries_updates", b"tries_updates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -295,19 +309,23 @@ class StayResponse(_message.Message):
 
     SECONDS_FIELD_NUMBER: _builtins.int
     ASK_AGAIN_FIELD_NUMBER: _builtins.int
+    UPDATE_FIELD_NUMBER: _builtins.int
     seconds: _builtins.int
     """The pause before the next call."""
     ask_again: _builtins.bool
     """The service was revoked or replaced, or the agent has no place. It should renew its lease now."""
+    update: _builtins.str
+    """The id of a newer version that this agent should try."""
     def __init__(
         self,
         *,
         seconds: _builtins.int = ...,
         ask_again: _builtins.bool = ...,
+        update: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ask_again", b"ask_again", "seconds", b"seconds"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ask_again", b"ask_again", "seconds", b"seconds", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

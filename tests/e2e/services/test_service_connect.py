@@ -107,7 +107,7 @@ def test_a_user_reaches_the_version_that_the_file_names(running, client, tmp_pat
             assert ask(local, large) == ("one", large[::-1])
             with socket.create_connection(("127.0.0.1", local), 60) as old:
                 assert old.recv(100) == b"one\n"
-                client.service_update(version(tmp_path, port, "two"))
+                client.service_update(version(tmp_path, port, "two"), min_ready=0)
                 with pytest.raises(ConnectionResetError):
                     old.recv(100)
             agent.line("serving two")
@@ -125,7 +125,7 @@ def test_a_connection_waits_for_the_next_version(running, client, tmp_path, gree
     with Agent(running.layout, "exec", "alice/mirror") as agent:
         agent.line("serving one")
         with connected(file) as (local, _):
-            client.service_update(version(tmp_path, port, greeting))
+            client.service_update(version(tmp_path, port, greeting), revoke_now=True)
             assert ask(local, b"abc") == (greeting, b"cba")
     client.service_revoke("mirror")
 

@@ -170,7 +170,7 @@ def test_a_running_agent_gets_new_secrets_and_data_and_frees_the_old_epoch(runni
 
         describe(folder, "model", 'shared = true\ndata = ["second"]', files={"token": "a new token"})
         with (agent.files / "secrets/TOKEN").open() as held:
-            assert "active model" in command("service", "update", folder)
+            assert "active model" in command("service", "update", folder, "--min-ready", "0s")
             agent.line("service updated")
             assert held.read() == ""
         assert sorted(each.name for each in agent.home.iterdir()) == ["agent.sock", "files"]
@@ -202,10 +202,55 @@ def test_an_update_ends_every_process_of_the_old_command_before_the_new_one_star
         describe(
             tmp_path / "replaced", "replaced", 'entrypoint = "python main.py"\nlogs = true', files={"main.py": program}
         )
-        client.service_update(tmp_path / "replaced", until="2h")
+        client.service_update(tmp_path / "replaced", until="2h", revoke_now=True)
         agent.ends(3, "processes: 2\n")
         assert agent.output.count("got SIGTERM") == 2
     assert listed(client, "replaced").stopped.endswith("its command ended with status 3")
+
+
+@confined
+def test_a_failed_update_says_why_and_leaves_the_service_running(running, client, tmp_path, capsys):
+    def version(program, **more):
+        settings = 'entrypoint = "python main.py"\nlogs = true'
+        return describe(tmp_path / "steady", "steady", settings, files={"main.py": program}, **more)
+
+    def states():
+        return [each.state for each in client.services() if each.name == "steady"]
+
+    serving = (
+        "import os, time; print('serving', open(os.environ['KEYQUORUM_SECRETS'] + '/TOKEN').read()); time.sleep(600)"
+    )
+    client.service_create(version(serving), key=KEY, until="1h")
+    with Agent(running.layout, "exec", "alice/steady") as agent:
+        agent.line("serving token of steady")
+        own = ["--profile", running.layout.profile, "--passphrase-file", running.layout.owner_passphrase]
+        assert run([*map(str, ["service", "update", version("import no_such_module"), *own])]) == 1
+        assert "its command ended with status 1" in " ".join(capsys.readouterr().err.split())
+        eventually(lambda: agent.output.count("serving token of steady") == 2, "the earlier version runs again")
+
+        # This one fails before its start, so the earlier command is not even interrupted.
+        with pytest.raises(KeyquorumError, match="signed for other machines"):
+            client.service_update(version(serving, machine=f'sev-snp.host_data = "{"ab" * 32}"'))
+        assert states() == ["revoked", "revoked", "active"]
+        assert agent.output.count("serving token of steady") == 2
+
+        made = client.service_update(version("import time; print('repaired'); time.sleep(600)"), min_ready=0)
+        assert (len(made.running), states()) == (1, ["active", "revoked", "revoked", "revoked"])
+        agent.line("repaired")
+    client.service_revoke("steady")
+
+
+def test_an_update_that_no_agent_can_try_replaces_nothing_unless_it_revokes_at_once(running, client, tmp_path):
+    made = create(client, tmp_path, "pinned")
+    with Agent(running.layout, "run", made) as agent:
+        agent.ready()
+        with pytest.raises(KeyquorumError, match="no agent of service pinned can try") as caught:
+            client.service_update(tmp_path / "pinned")
+        assert "--revoke-now" in caught.value.next_step
+        assert [each.id for each in client.services() if (each.name, each.state) == ("pinned", "active")] == [made]
+        client.service_update(tmp_path / "pinned", revoke_now=True)
+        agent.ends(75, "REVOKED")
+    client.service_revoke("pinned")
 
 
 def test_agent_and_list_name_a_data_set_that_was_removed_by_force(running, client, tmp_path):
@@ -388,16 +433,17 @@ def test_an_update_installs_before_it_stops_the_old_command_and_reuses_unchanged
         eventually(lambda: not listed(client, name).starting, "the agent has started")
         assert listed(client, name).running
 
-        client.service_update(with_solver(tmp_path, "two", "old"))
+        client.service_update(with_solver(tmp_path, "two", "old"), min_ready=0)
         assert agent.line("serving two with old").split()[-1] == first
         assert (agent.output.count("installing the packages"), len(client.data_sets())) == (1, data_sets)
 
-        client.service_update(with_solver(tmp_path, "three", "new"))
+        client.service_update(with_solver(tmp_path, "three", "new"), revoke_now=True)
         third = Path(agent.line("serving three with new").split()[-1])
         assert agent.output.rindex("installing the packages") < agent.output.index("stopped two")
         assert "was stopped, because" not in agent.output
         assert len(client.data_sets()) == data_sets + 1
         environments = Path(f"/proc/{agent.process.pid}/root{third.parent.parent}")
+        eventually(lambda: agent.output.count("service updated") == 2, "the earlier version is erased")
         assert os.listdir(environments) == [third.parent.name]
     client.service_revoke(name)
 
@@ -408,7 +454,7 @@ def test_an_agent_outlasts_an_update_that_takes_longer_than_the_old_lease_allows
     name = client.service_create(with_solver(tmp_path, "one", "old", short), key=KEY, until="1h").name
     with Agent(running.layout, "exec", f"alice/{name}") as agent:
         agent.line("serving one")
-        client.service_update(with_solver(tmp_path, "two", "new", short))
+        client.service_update(with_solver(tmp_path, "two", "new", short), revoke_now=True)
         agent.line("serving two with new")
         assert "was stopped, because its lease expires" in agent.output
     client.service_revoke(name)

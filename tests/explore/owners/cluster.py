@@ -175,7 +175,7 @@ class Client(methods.ServiceMethods):
         self._stored = partial(asyncio.sleep, 0, [])
 
     async def update(self, service) -> None:
-        async def create(*_):
+        async def create(*_, **__):
             await self.listing.service(service.manifest, service.id)
             return Stub(state="active", manifest_sha256=service.subject.hex())
 
@@ -185,4 +185,4 @@ class Client(methods.ServiceMethods):
             for each in (await self.listing.versions(SERVICE.name))[-1:]
         ]
         self._create, self._stored = create, partial(asyncio.sleep, 0, shown)
-        await self.service_update("folder", key="demo", until=END)
+        await self.service_update("folder", key="demo", until=END, revoke_now=True)

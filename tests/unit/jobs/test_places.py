@@ -116,3 +116,31 @@ def test_an_agent_counts_as_starting_until_it_has_started_or_falls_silent(servic
     assert (is_starting(102), is_starting(200)) == (True, False)
     service.must_ask_again("gpu-1/a", 103)
     assert (service.shown(104).running, service.shown(104).starting, is_starting(104)) == (["gpu-1/a"], [], False)
+
+
+@pytest.mark.slow
+def test_only_the_first_agent_that_can_try_an_update_is_asked_to(service):
+    newer = "1" * 26
+    service.set("replicas", 3)
+    for agent in ("w/old", "w/one", "w/two"):
+        service.start(agent, 100)
+
+    def add_update(session):
+        same = {"owner": "alice", "name": "web", "key_id": "demo", "epoch": 1, "not_after": 10**6, "problem": ""}
+        session.add(row := ServiceRow(service_id=newer, number=2, revoked=False, manifest=b"", bundle=b"", **same))
+        agents.reserve_for_trial(row, 101, session)
+
+    def offered(agent, *, tries=True):
+        return service.write(lambda session: agents.stay(ID, agent, 102, session, tries_updates=tries)).update
+
+    def update(now):
+        return service.write(lambda session: agents.describe(session.get_one(ServiceRow, newer), now, session))
+
+    service.write(add_update)
+    assert offered("w/old", tries=False) == ""
+    assert sorted(update(102).expected) == ["w/one", "w/two"]
+    assert [offered(agent) for agent in ("w/two", "w/one", "w/two")] == [newer, "", newer]
+    assert (update(102).expected, update(200).expected) == (["w/two"], [])
+    service.write(lambda session: agents.take_place(newer, "w/two", 103, session, reports=True))
+    service.write(lambda session: agents.leased(newer, "w/two", 103 + LEASE, session))
+    assert (update(104).running, update(104).starting, offered("w/two")) == (["w/two"], ["w/two"], "")

@@ -1,5 +1,6 @@
 """The agent's settings, its HTTP interface, and its place in pods."""
 
+import copy
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -171,6 +172,9 @@ class Versions:
         self._ids = iter(ids)
         self._errors = errors
         self.asked = []
+
+    def for_another_version(self):
+        return copy.copy(self)
 
     async def fetch(self, wanted):
         self.binding = SimpleNamespace(job_id=next(self._ids))

@@ -11,6 +11,7 @@ import typer
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
 from keyquorum_runtime.disk.outputs import replace_output
+from keyquorum_runtime.terminal.durations import duration_option
 
 if TYPE_CHECKING:
     from keyquorum.services.record import ServiceRecord
@@ -88,17 +89,29 @@ def update(
             help="A new expiry: an ISO 8601 time, or a duration from now. Default: unchanged.",
         ),
     ] = None,
+    revoke_now: Annotated[
+        bool,
+        typer.Option("--revoke-now", help="Revoke the earlier versions at once, without a trial. Use it after a leak."),
+    ] = False,
+    min_ready: Annotated[
+        float | None, duration_option(help="How long the new version must run after its start. Default: 10s.")
+    ] = None,
+    timeout: Annotated[
+        float | None, duration_option(help="How long the new version may take to start. Default: 30m.")
+    ] = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """Replace a service's code, secrets, data or expiry.
 
-    Running agents switch to the new version, and the earlier versions are revoked. The new version is encrypted under
-    the key's newest epoch.
+    One running agent tries the new version. When it has started, the earlier versions are revoked, and the other agents
+    switch. Otherwise the command fails, and the earlier version keeps running. The new version is encrypted under the
+    key's newest epoch.
     """
+    limits = {name: value for name, value in (("min_ready", min_ready), ("timeout", timeout)) if value is not None}
     with output.client_of(profile, passphrase_file) as client, bars() as report:
-        made = client.service_update(folder, key=key, until=until, progress=report)
+        made = client.service_update(folder, key=key, until=until, revoke_now=revoke_now, progress=report, **limits)
     output.emit(made.as_dict()) if as_json else _show(made)
 
 
