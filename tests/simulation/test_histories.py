@@ -242,6 +242,7 @@ def test_an_operator_who_has_missed_a_roster_admits_a_new_coordinator(simulate):
 @pytest.mark.parametrize(
     ("kind", "count"),
     [
+        ("2-of-3", 1),
         ("2-of-3", 2),
         *(pytest.param(*case, marks=pytest.mark.soak) for case in (("2-of-3", 3), ("3-of-5", 2), ("3-of-5", 3))),
     ],

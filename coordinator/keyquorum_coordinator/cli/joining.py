@@ -57,8 +57,9 @@ def start(
     blocks_listen: BlocksListen = "",
     is_successor: Annotated[
         bool,
-        typer.Option("--replace", help="Replace a lost coordinator. Give its --store too, if the store has survived."),
+        typer.Option("--replace", help="Replace a lost coordinator. Give its --store too."),
     ] = False,
+    anyway: Annotated[bool, typer.Option("--anyway", help="With --replace: go on although the store is lost.")] = False,
 ) -> None:
     """Set up a coordinator, print the link with which the others join, and serve.
 
@@ -69,6 +70,7 @@ def start(
     from keyquorum_coordinator.board.moving import has_address, move_board
     from keyquorum_coordinator.board.store import create_board
     from keyquorum_coordinator.cli.init import blocks_address, initialise, with_free_port
+    from keyquorum_coordinator.cli.store_option import existing_store, require_records
     from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
     from keyquorum_coordinator.ledger.signing_key import load_log_key, log_origin
     from keyquorum_core.ledger.log_keys import LogSigner
@@ -76,12 +78,16 @@ def start(
     from keyquorum_runtime.joining.member import check_same, listen_for
     from keyquorum_runtime.joining.memory import JoiningStore
 
+    if anyway and not is_successor:
+        raise typer.BadParameter("needs --replace", param_hint="--anyway")
     with refusals(), _one_at_a_time(directory):
         if store.startswith("/"):
             store = Path(store).as_uri()
         places = _places(database, store)
         if is_successor and store:
-            places = _places(database, _lost_coordinators_store(store, is_new=not (directory / CONFIG_NAME).exists()))
+            places = _places(database, existing_store(store))
+        if is_successor and not anyway and not (directory / CONFIG_NAME).exists():
+            require_records(places.get("store", ""))
         default = listen_for(address)
         api = listen or default
         host = api.rpartition(":")[0]
@@ -137,20 +143,6 @@ def start(
         invite()
     else:
         run_server(directory, "info", invite)
-
-
-def _lost_coordinators_store(given: str, *, is_new: bool) -> str:
-    from keyquorum_coordinator.cli.store_option import ARTIFACTS, existing_store, has_records
-
-    store = existing_store(given)
-    # An empty store is right if the old one is lost too.
-    if is_new and not has_records(f"{store.rstrip('/')}/{ARTIFACTS}"):
-        echo(
-            "warning: --store has no records of the lost coordinator, so this one gets none of its data sets and"
-            " results. If that store is elsewhere, stop now, and repeat the command with a new --dir.",
-            err=True,
-        )
-    return store
 
 
 def _places(database: str, store: str) -> dict[str, Any]:

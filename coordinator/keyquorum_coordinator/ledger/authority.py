@@ -34,7 +34,9 @@ from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, monitored
 
+FOLLOWING: Final = Duty("following the ledger", essential=True)
 _POSITION: Final = "ledger"
 _LEAVES: Final = 1024
 _CHANGES: Final = 16
@@ -186,8 +188,9 @@ class Authority:
         """Follow the ledger, also what other coordinators write. Runs until it is cancelled."""
         while True:
             try:
-                await self._sequencer.published()
-                await self._follower()
+                with monitored(FOLLOWING, counts_refusals=self._sequencer.problem is None):
+                    await self._sequencer.published()
+                    await self._follower()
             except KeyquorumError as error:
                 if self._sequencer.problem is None:
                     _log.error("ledger.not_followed", reason=str(error.reason), message=error.message)

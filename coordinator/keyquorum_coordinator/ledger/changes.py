@@ -37,6 +37,7 @@ from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, SignedStatement
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, note_crash
 
 _ANSWER_SECONDS: Final = 5.0
 _SMALL: Final = 1 << 16
@@ -261,6 +262,7 @@ class ChangeRecorder:
                 _log.warning("ledger.offer_refused", custodian=link.id, reason=str(error.reason), message=error.message)
             except Exception as error:  # the offers of the others must still enter
                 _log.error("ledger.internal_error", custodian=link.id, **failure(error))
+                note_crash(Duty(f"entering the changes that {link.id} offers"), error)
 
         if decide:  # in a new log, an offer must not get in front of the old changes
             await self.rosters_entered.wait()

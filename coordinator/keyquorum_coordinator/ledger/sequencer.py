@@ -36,6 +36,7 @@ from keyquorum_core.ledger.notes import NoteSignature
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_core.ledger.tiles import MAX_ENTRY, EntryBundle, Tile
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, monitored
 from keyquorum_runtime.waiting import end_tasks, set_within
 
 MAX_REQUEST_ID = 64
@@ -51,6 +52,7 @@ _FETCHING_SECONDS = 60.0  # for so long, callers are asked to wait while the log
 _HIDDEN = frozenset({Reason.LEDGER_ROLLBACK, Reason.LEDGER_FORK})
 
 
+_APPENDING = Duty("appending to the ledger", essential=True)
 _log = logger()
 
 
@@ -241,8 +243,10 @@ class Sequencer:
 
     async def _commit(self, batch: list[_Waiting]) -> None:
         before = self.latest.checkpoint.size
+        requests = [(each.request_id, each.leaf) for each in batch]
         try:
-            entries = await self._run(self._writer, self._ledger.add, [(each.request_id, each.leaf) for each in batch])
+            with monitored(_APPENDING):
+                entries = await self._run(self._writer, self._ledger.add, requests)
         except KeyquorumError as error:
             _log.error("ledger.append_failed", count=len(batch), reason=str(error.reason), message=error.message)
             entries = [error] * len(batch)
@@ -327,7 +331,8 @@ class Sequencer:
         try:
             while True:
                 try:
-                    has_more = await self._run(self._sealer, self._ledger.seal)
+                    with monitored(Duty("writing the ledger's tiles")):
+                        has_more = await self._run(self._sealer, self._ledger.seal)
                     self.tiles_problem = ""
                     if not has_more:
                         return

@@ -58,6 +58,10 @@ class CoordinatorServer(CoordinatorParts):
 
     async def start(self) -> None:
         """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
+        with self.crashes.watching():
+            await self._start()
+
+    async def _start(self) -> None:
         withdrawals = self.withdrawals
         delegates = DelegateAccess(withdrawals.teams, self.config, self.trust, withdrawals.check_standing, self.clock)
         await self.set_health()

@@ -103,6 +103,10 @@ class CustodianNode(CustodianParts):
 def _warnings_of(node: CustodianNode) -> list[str]:
     out = _of_reference_values(node) + _of_restore(node) + _of_keystore(node) + _of_witness(node)
     out += node.ledger_warnings() + node.policy.warnings() + list(node.ineffective_entries.sentences())
+    out += [
+        f"The task for {task.duty} KEEPS CRASHING ({task.error}). The log has the error."
+        for task in node.crashes.crashing()
+    ]
     if node.quarantine.in_force:
         out.append(
             f"{node.quarantine.in_force} QUARANTINED: workers whose later attestation failed; see"

@@ -12,11 +12,13 @@ from keyquorum_custodian.node import CustodianNode
 from keyquorum_custodian.tls_files import expiries, renew_admin
 from keyquorum_runtime.readiness.calendar import CalendarEntry, of_expiry
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty
 from keyquorum_runtime.tls.expiry import DailyWarnings
 
 if TYPE_CHECKING:
     from keyquorum_custodian.server.sealed_node import SealedNode
 
+WATCHING_CERTIFICATES = Duty("checking certificates")
 _SECONDS = 60.0
 
 

@@ -20,7 +20,7 @@ from keyquorum_custodian import __version__
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import CustodianMetrics
 from keyquorum_custodian.node import CustodianNode
-from keyquorum_custodian.server.certificate_watch import watch_certificates
+from keyquorum_custodian.server.certificate_watch import WATCHING_CERTIFICATES, watch_certificates
 from keyquorum_custodian.server.listener import (
     ADMIN,
     BACKUPS,
@@ -111,7 +111,7 @@ class SealedServer:
         )
         self._listeners.append(admin)
         self.admin_address = admin.address
-        watch = keep_running(watch_certificates, node, self.metrics)
+        watch = keep_running(WATCHING_CERTIFICATES, watch_certificates, node, self.metrics)
         self._tasks = [asyncio.create_task(self._expire()), asyncio.create_task(watch)]
         for warning in node.warnings():
             logger().warning(warning, custodian=config.id)

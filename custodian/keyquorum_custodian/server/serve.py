@@ -40,7 +40,7 @@ from keyquorum_custodian.server.calls.operator_recovery import OperatorRecoveryS
 from keyquorum_custodian.server.calls.renewal import RenewalsService
 from keyquorum_custodian.server.calls.restore import BackupsService, RestorationService
 from keyquorum_custodian.server.calls.services import AdminService, CeremoniesService, CustodianService
-from keyquorum_custodian.server.certificate_watch import watch_certificates
+from keyquorum_custodian.server.certificate_watch import WATCHING_CERTIFICATES, watch_certificates
 from keyquorum_custodian.server.listener import (
     ADMIN,
     ADVICE,
@@ -74,7 +74,7 @@ from keyquorum_protos.v1.advice_pb2_grpc import add_PolicyAdviceServicer_to_serv
 from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralKeeperServicer_to_server
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import add_FirmwareDrillServicer_to_server
 from keyquorum_runtime.system.logs import logger, report
-from keyquorum_runtime.system.loops import keep_running
+from keyquorum_runtime.system.loops import Duty, keep_running, monitored
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.waiting import end_tasks
 
@@ -185,9 +185,15 @@ class CustodianServer:
 
             self._witness = WitnessListener(node.witness, report, self.changed.is_set)
             self.witness_address = await self._witness.start(node.config.witness_listen)
-        watch = keep_running(watch_certificates, node, self.metrics)
-        loops = self._prepare_windows, self._flush, self._test_keystore, self._copies.keep_tails
-        self._tasks = [asyncio.create_task(each) for each in (watch, *map(keep_running, loops))]
+        loops = (
+            keep_running(WATCHING_CERTIFICATES, watch_certificates, node, self.metrics),
+            keep_running(Duty("preparing windows"), self._prepare_windows),
+            keep_running(Duty("updating its state", essential=True), self._flush),
+            keep_running(Duty("reporting the keystore's state"), self._test_keystore),
+            keep_running(Duty("keeping copies of the ledger"), self._copies.keep_tails),
+        )
+        with node.crashes.watching():
+            self._tasks = [asyncio.create_task(loop) for loop in loops]
         for warning in node.warnings():
             self._log.warning(warning, custodian=node.config.id)
 
@@ -249,15 +255,15 @@ class CustodianServer:
                 self.metrics.quota_used.set(self._node.gate.checks.own.quota.most_used(int(self._node.clock())))
             with self._reported("looking at the backups"):
                 self._report_backup(description.backup())
-            with self._reported("looking at the bulletins"):
+            with self._reported("looking at the bulletins", essential=True):
                 await self._node.bulletins.refresh(self._documents)
                 self._node.ledger_documents.update()
                 self._report_bulletins()
-            with self._reported("following the ledger's rosters"):
+            with self._reported("following the ledger's rosters", essential=True):
                 self._node.reader.settle()  # its admin may have approved a roster
                 if self._node.rosters.follow():
                     self._new_roster()
-            with self._reported("applying the ledger's changes"):
+            with self._reported("applying the ledger's changes", essential=True):
                 self._node.reader.apply_pending()  # a release may have delayed an erasure
             with self._reported("recording added owners"):
                 self._node.added_owners.look()
@@ -267,10 +273,11 @@ class CustodianServer:
                 await self._revoke_leases()
 
     @contextlib.contextmanager
-    def _reported(self, what: str) -> Iterator[None]:
-        """Log an unexpected error of a repeated task instead of ending the task."""
+    def _reported(self, what: str, *, essential: bool = False) -> Iterator[None]:
+        """Log and count an unexpected error of a repeated task instead of ending the task."""
         try:
-            yield
+            with monitored(Duty(what, essential)):
+                yield
         except Exception as error:
             report(what, secrets.token_hex(8), error)
 
@@ -365,7 +372,12 @@ async def serve(node: CustodianNode | SealedNode, announce: Callable[[str], None
         loop.add_signal_handler(number, stop.set)
     announced = False
     reopen = asyncio.Event()
-    follow_board(node.config, partial(loop.call_soon_threadsafe, reopen.set))
+
+    def board_crashed(error: Exception) -> None:
+        if isinstance(node, CustodianNode):  # the thread outlasts each node
+            node.crashes.note_crash(Duty("following the board"), error)
+
+    follow_board(node.config, partial(loop.call_soon_threadsafe, reopen.set), board_crashed)
     config, watch = node.config, ConfigWatch(node.config.path(CONFIG_NAME))
 
     def take_config() -> None:

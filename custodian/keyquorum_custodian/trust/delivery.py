@@ -238,13 +238,16 @@ def _public_file(request: JoinRequest) -> bytes:
     return json.dumps({"name": name, "role": "owner", "identity": encoded}).encode()
 
 
-def follow_board(config: CustodianConfig, new_roster: Callable[[], object]) -> None:
+def follow_board(
+    config: CustodianConfig, new_roster: Callable[[], object], crashed: Callable[[Exception], None]
+) -> None:
     """If the custodian has joined a board, installs its documents in a thread until the process ends."""
     if JoiningStore(config.directory).begun:
-        threading.Thread(target=_follow, args=(DocumentDelivery(config), new_roster), name="board", daemon=True).start()
+        arguments = DocumentDelivery(config), new_roster, crashed
+        threading.Thread(target=_follow, args=arguments, name="board", daemon=True).start()
 
 
-def _follow(delivery: DocumentDelivery, new_roster: Callable[[], object]) -> None:
+def _follow(delivery: DocumentDelivery, new_roster: Callable[[], object], crashed: Callable[[Exception], None]) -> None:
     member, done, said = delivery.member, None, ""
     while True:
         members = delivery.members_stamp()
@@ -268,6 +271,7 @@ def _follow(delivery: DocumentDelivery, new_roster: Callable[[], object]) -> Non
             said = error.message
         except Exception as error:
             report("following the board", secrets.token_hex(8), error)
+            crashed(error)
         # The operators' command waits until a new list's owners are installed.
         end = time.monotonic() + _POLL_SECONDS
         while time.monotonic() < end and delivery.members_stamp() == members:

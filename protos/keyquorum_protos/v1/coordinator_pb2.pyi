@@ -336,6 +336,7 @@ class ClusterStatusResponse(_message.Message):
     STORE_UNREADABLE_FIELD_NUMBER: _builtins.int
     UNUSABLE_DATA_FIELD_NUMBER: _builtins.int
     WORKERS_OBSTACLE_FIELD_NUMBER: _builtins.int
+    CRASHING_TASKS_FIELD_NUMBER: _builtins.int
     WORKERS_FIELD_NUMBER: _builtins.int
     WORKER_COUNTS_FIELD_NUMBER: _builtins.int
     COLLATERAL_WARNINGS_FIELD_NUMBER: _builtins.int
@@ -390,6 +391,10 @@ class ClusterStatusResponse(_message.Message):
         """For the tag of each stored data set that cannot be pulled, the reason (docs/spec/outlook.md)."""
 
     @_builtins.property
+    def crashing_tasks(self) -> _containers.RepeatedCompositeFieldContainer[_custodian_pb2.CrashingTask]:
+        """The coordinator's background tasks that keep crashing. Empty in earlier releases."""
+
+    @_builtins.property
     def workers(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkerStatus]:
         """The workers that this coordinator heard from in the last minute. At most 100, those with a fault first."""
 
@@ -440,6 +445,7 @@ class ClusterStatusResponse(_message.Message):
         store_unreadable: _builtins.bool = ...,
         unusable_data: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         workers_obstacle: _builtins.str = ...,
+        crashing_tasks: _abc.Iterable[_custodian_pb2.CrashingTask] | None = ...,
         workers: _abc.Iterable[Global___WorkerStatus] | None = ...,
         worker_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         collateral_warnings: _abc.Iterable[_builtins.str] | None = ...,
@@ -453,7 +459,7 @@ class ClusterStatusResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "quotas", b"quotas", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "store_unreadable", b"store_unreadable", "unconfirmed_jobs", b"unconfirmed_jobs", "unusable_data", b"unusable_data", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers", "workers_obstacle", b"workers_obstacle"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at", "backup_at", b"backup_at", "ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "crashing_tasks", b"crashing_tasks", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "quotas", b"quotas", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "store_unreadable", b"store_unreadable", "unconfirmed_jobs", b"unconfirmed_jobs", "unusable_data", b"unusable_data", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers", "workers_obstacle", b"workers_obstacle"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_at: _TypeAlias = _typing.Literal["backup_at"]  # noqa: Y015
     _WhichOneofArgType__backup_at: _TypeAlias = _typing.Literal["_backup_at", b"_backup_at"]  # noqa: Y015

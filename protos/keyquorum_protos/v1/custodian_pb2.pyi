@@ -566,6 +566,7 @@ class DescribeResponse(_message.Message):
     BACKUP_FIELD_NUMBER: _builtins.int
     RELEASES_PER_OWNER_PER_HOUR_FIELD_NUMBER: _builtins.int
     BUSY_OWNERS_FIELD_NUMBER: _builtins.int
+    CRASHING_TASKS_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     jurisdiction: _builtins.str
     cluster: _builtins.str
@@ -663,6 +664,10 @@ class DescribeResponse(_message.Message):
         the coordinator: a status has no names of other owners.
         """
 
+    @_builtins.property
+    def crashing_tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___CrashingTask]:
+        """Its background tasks that keep crashing. Empty in earlier releases."""
+
     def __init__(
         self,
         *,
@@ -704,14 +709,45 @@ class DescribeResponse(_message.Message):
         backup: Global___NewestBackup | None = ...,
         releases_per_owner_per_hour: _builtins.int = ...,
         busy_owners: _abc.Iterable[Global___BusyOwner] | None = ...,
+        crashing_tasks: _abc.Iterable[Global___CrashingTask] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "busy_owners", b"busy_owners", "card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "releases_per_owner_per_hour", b"releases_per_owner_per_hour", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "busy_owners", b"busy_owners", "card", b"card", "cluster", b"cluster", "crashing_tasks", b"crashing_tasks", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "releases_per_owner_per_hour", b"releases_per_owner_per_hour", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DescribeResponse: _TypeAlias = DescribeResponse  # noqa: Y015
+
+@_typing.final
+class CrashingTask(_message.Message):
+    """A background task of a custodian or a coordinator that has crashed several times in a row."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DUTY_FIELD_NUMBER: _builtins.int
+    ESSENTIAL_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    duty: _builtins.str
+    """What the task does, such as "following the ledger"."""
+    essential: _builtins.bool
+    """Whether callers' requests depend on it."""
+    error: _builtins.str
+    """The type or the reason code of the last error. The server's log has the traceback."""
+    def __init__(
+        self,
+        *,
+        duty: _builtins.str = ...,
+        essential: _builtins.bool = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duty", b"duty", "error", b"error", "essential", b"essential"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CrashingTask: _TypeAlias = CrashingTask  # noqa: Y015
 
 @_typing.final
 class BusyOwner(_message.Message):

@@ -5,5 +5,6 @@
 - ``serving``: whether a custodian serves, and what its backup covers
 - ``storage``: the faults of the coordinator's storage, and what they stop
 - ``findings``: the cluster's problems, and whether it is healthy, degraded or failing
+- ``crashes``: the findings about background tasks that keep crashing
 - ``calendar``: everything that ends
 """

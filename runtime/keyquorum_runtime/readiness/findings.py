@@ -5,7 +5,7 @@ The client's status, the coordinator's status and the coordinator's metrics all 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, Literal
@@ -15,7 +15,7 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment, span
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE, TILES, StorageFaults
-from keyquorum_runtime.readiness.verdicts import Prospect
+from keyquorum_runtime.readiness.verdicts import Prospect, ServedEpoch
 
 State = Literal["healthy", "degraded", "failing"]
 CLUSTER_STATES: Final[tuple[State, ...]] = ("healthy", "degraded", "failing")
@@ -138,6 +138,33 @@ def ledger_findings(state: str, problem: str) -> Iterator[Finding]:
         "forked": ("the ledger has forked", Layer.HISTORY),
     }.get(state, ("the coordinator cannot write to the ledger yet", Layer.COORDINATOR))
     yield Finding(True, "ledger", f"{state}: {problem}", summary=summary, layer=layer)
+
+
+def commit_findings(epochs: Mapping[tuple[str, int], ServedEpoch], absent: Collection[str]) -> Iterator[Finding]:
+    """A failure if clients would refuse epochs that custodians hold. The ``absent`` custodians do not serve."""
+    refused = [where for where, epoch in sorted(epochs.items()) if not (epoch.committed or epoch.canary)]
+    if not refused:
+        return
+    names = ", ".join(f"{key_id} epoch {epoch}" for key_id, epoch in refused[:_NAMED])
+    names += f" and {len(refused) - _NAMED} more" if len(refused) > _NAMED else ""
+    if absent:
+        missing = ", ".join(absent)
+        cause = f"the ledger cannot be committed without {missing}"
+        step = (
+            "Their admins start them and, after a coordinator's replacement, run `keyquorum-custodian join` with its"
+            " link. If they are lost, restore or replace them: docs/guides/incidents/custodian-loss.md"
+        )
+    else:
+        cause = "the ledger has not committed every epoch"
+        step = "If this lasts for a minute, see docs/guides/coordinator/ledger.md"
+    yield Finding(
+        True,
+        "ledger",
+        f"nothing can be decrypted under {names}, because no quorum confirms a certificate that is not committed:"
+        f" {cause}. {step}",
+        summary=f"nothing decrypts under {names}, because {cause}",
+        layer=Layer.CUSTODIANS if absent else Layer.KEYS,
+    )
 
 
 def outage(absent: Mapping[str, str]) -> str:

@@ -35,6 +35,7 @@ _OF_A_CLASSIFICATION: Final = pb.Subject(kind="classification").SerializeToStrin
 """Every encoded subject of this kind begins with these bytes."""
 _UNDECIDED: Final = "too few custodians or witnesses have cosigned the ledger"
 _LACKS_EPOCH: Final = (f"{Reason.UNKNOWN_KEY}:", f"{Reason.EPOCH}:")
+_MAX_CONFIRMED: Final = 256
 _BRING_BACK: Final = "Bring the missing custodians or witnesses back."
 
 
@@ -169,6 +170,7 @@ _UNNAMED: Final = CustodianVerdict(
 _CHANGE_POLICY: Final = "Operators change the classifications with `keyquorum cluster apply`."
 _NO_CLASSIFICATION: Final = CustodianVerdict("POLICY: its policy permits no classification", _CHANGE_POLICY)
 _UNSTATED: Final = CustodianVerdict("no quorum of the present custodians states what it needs", _BRING_BACK)
+_UNCOMMITTED: Final = CustodianVerdict("no quorum states that its epoch is committed in the ledger")
 _NO_OBSTACLE: Final = CustodianVerdict("")
 
 
@@ -208,6 +210,15 @@ class ServedEpoch:
     canary: bool = False
     stated: bool = True
     """Whether a quorum agrees on ``active``."""
+    committed: bool = True
+    """False if a quorum was asked about its certificate, and has not stated it as committed. Clients refuse it then."""
+
+
+def epochs_to_confirm(certificates: Iterable[tuple[int, str]]) -> tuple[str, ...]:
+    """The certificates that a status asks about, from the creation time and the digest of each epoch's.
+
+    The ledger is committed in order, so in a large cluster the newest certificates stand for the others."""
+    return tuple(digest for _, digest in sorted(certificates)[-_MAX_CONFIRMED:])
 
 
 @dataclass(frozen=True, slots=True)
@@ -504,6 +515,8 @@ class _Combination:
         found = ((each, self._given.epochs.get((key_id, each))) for each in epochs)
         held = tuple((epoch, each.quorum, tuple(each.lacking.items())) for epoch, each in found if each is not None)
         obstacle = self._obstacle(kind, key_id, newest, counts_runs=counts_runs, unheld=len(held) < len(epochs))
+        if not obstacle.refusal and not all(self._given.epochs[key_id, epoch].committed for epoch, _, _ in held):
+            obstacle = _UNCOMMITTED
         return self._judged(kind, held, asked, counts_runs, obstacle if obstacle.refusal else admitted, verdicts)
 
     def _judge(

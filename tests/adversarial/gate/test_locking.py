@@ -91,7 +91,7 @@ async def test_a_silent_connection_does_not_delay_the_lock(committee, port):
 
 async def test_a_held_call_does_not_keep_the_admin_out_after_a_new_roster(committee, monkeypatch):
     reopen = []
-    monkeypatch.setattr("keyquorum_custodian.server.serve.follow_board", lambda config, new: reopen.append(new))
+    monkeypatch.setattr("keyquorum_custodian.server.serve.follow_board", lambda config, new, _: reopen.append(new))
     async with serving(committee.open(NAME)) as (ready, admin, task), committee.channel(NAME, ready["address"]) as to:
         call = await held_call(to, "GetWindow")
         reopen[0]()

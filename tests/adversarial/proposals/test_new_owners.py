@@ -69,7 +69,7 @@ def test_a_new_list_ends_the_pause_between_two_looks_at_the_board(scene, monkeyp
 
     monkeypatch.setattr(delivery, "time", SimpleNamespace(time=time.time, monotonic=lambda: 0, sleep=sleep))
     with pytest.raises(KeyboardInterrupt):
-        delivery._follow(delivery.DocumentDelivery(load_config(scene.root / "ch-1")), lambda: None)
+        delivery._follow(delivery.DocumentDelivery(load_config(scene.root / "ch-1")), lambda: None, pytest.fail)
     assert owners_at(scene) == ["alice", "bob"]
     assert pauses[0] < 1
 

@@ -139,7 +139,7 @@ def test_false_links_and_wrong_words_change_nothing(linked):
     stranger.stop()
     assert "set up without --replace" in linked.run("stranger", f"{start} --replace", status=1)
 
-    impostor = linked.start("impostor", f"{start} --replace")
+    impostor = linked.start("impostor", f"{start} --replace --anyway")
     link = impostor.hear(LINK)
     waiting = linked.start("alice", f"keyquorum join {link} --name alice")
     waiting.hear("Waiting: the operators have not admitted this coordinator")

@@ -290,11 +290,28 @@ def test_the_store_can_also_be_named_by_its_folder_of_artifacts(saved, tmp_path)
         return CliRunner().invoke(app, list(map(str, words)), env={"KEYQUORUM_PASSPHRASE": PASSPHRASE}).output
 
     old = saved.config.directory
-    (old / "artifacts/records").mkdir(exist_ok=True)
+    (old / "artifacts/records/0").mkdir(parents=True, exist_ok=True)
+    (old / "artifacts/records/0/1.roster.first").touch()
     run("restore", tmp_path / "backup", "--dir", saved.new, "--store", old / "artifacts")
     assert load_config(saved.new).store_place == str(old / "artifacts")
 
     start = "start", "--replace", "--cluster", "demo", "--address", "127.0.0.1:7443", "--no-start", "--store"
     assert "no records" not in run(*start, old / "artifacts", "--dir", tmp_path / "successor")
     assert load_config(tmp_path / "successor").store == (old / "artifacts").as_uri()
-    assert "has no records of the lost coordinator" in run(*start, tmp_path / "typo", "--dir", tmp_path / "other")
+
+
+@pytest.mark.parametrize("store", ["typo", "emptied", None])
+def test_a_successor_needs_the_lost_coordinators_records_or_the_admins_consent(tmp_path, store):
+    (tmp_path / "emptied/artifacts/records/0").mkdir(parents=True)
+    folder = tmp_path / "successor"
+    start = ["start", "--replace", "--cluster=demo", "--address=127.0.0.1:7443", "--no-start", f"--dir={folder}"]
+    start += [f"--store={tmp_path / store}"] if store else []
+
+    refused = CliRunner().invoke(app, start)
+    assert refused.exit_code == 1
+    assert "If it is lost, add --anyway" in " ".join(refused.output.split())
+    assert not folder.exists()
+    assert not (tmp_path / "typo").exists()
+
+    assert CliRunner().invoke(app, [*start, "--anyway"]).exit_code == 0
+    assert CliRunner().invoke(app, start).exit_code == 0, "a service repeats the command without the consent"

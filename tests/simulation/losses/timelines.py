@@ -14,6 +14,8 @@ from tests.simulation.operations import new_roster, pull, push, remove
 from tests.simulation.stories import COORDINATOR, OPERATOR, OWNERS, WORKER, step
 
 _STORE = Path(COORDINATOR, "artifacts")
+_COMMIT_QUORUMS = {3: 3, 5: 4}
+"""By the number of custodians, under a rule that needs a majority."""
 _WORDS = r"(?m)^ *((?:[a-z]+ ){15}[a-z]+)$"
 
 
@@ -116,7 +118,7 @@ def replace_coordinator(history, profile):
     heal(history)
 
 
-@step("restores", 0, count=("2", "3"))
+@step("restores", 0, count=("1", "2", "3"))
 def replace_coordinator_and_lose(history, count):
     """Only for written stories. The coordinator is lost without a backup, together with custodians that have one."""
     cluster = history.cluster
@@ -134,6 +136,8 @@ def replace_coordinator_and_lose(history, count):
     has_quorum = len(cluster.custodians) - len(lost) >= cluster.quorum
     commands = _start_successor(cluster, "" if has_quorum else f"--roster-in-force {in_force}")
     clock.run(20)
+    if has_quorum and len(cluster.custodians) - len(lost) < _COMMIT_QUORUMS[len(cluster.custodians)]:
+        _require_failing_status(cluster, lost)
     cluster.declare(coordinator=_words_of(COORDINATOR))
     history.coordinator_backups = 0
     outcome = history.procedure(partial(cluster.bring_back, lost))
@@ -151,12 +155,27 @@ def replace_coordinator_and_lose(history, count):
     heal(history)
 
 
+def _require_failing_status(cluster, lost):
+    """The survivors are a quorum, but cannot commit the successor ledger. So no client accepts an epoch."""
+    cause = f"because the ledger cannot be committed without {', '.join(lost)}"
+    for party, line in (
+        (OPERATOR, f"keyquorum status {AS_OPERATOR}"),
+        (COORDINATOR, f"keyquorum-coordinator status --dir {COORDINATOR}"),
+    ):
+        command = cluster.begin(party, line)
+        clock.run(60, lambda command=command: command.is_over)
+        said = " ".join(command.process.output.getvalue().split())
+        command.process.kill()
+        if command.result != 1 or not re.search(f"failing: nothing decrypts under k0 epoch 1.*{cause}", said):
+            raise ViolationError(Invariant.READY, f"nothing decrypts, and `{line}` says: {said}")
+
+
 def _start_successor(cluster, operator_options=""):
     """Follows docs/guides/incidents/coordinator-loss.md. Returns the commands of the members that are left."""
     cluster.kill(COORDINATOR)
     _STORE.rename("kept-store")
     shutil.rmtree(COORDINATOR)
-    cluster.create_coordinator("--replace")
+    cluster.create_coordinator("--replace --anyway")  # the store is put back below
     shutil.rmtree(_STORE, ignore_errors=True)
     Path("kept-store").rename(_STORE)
     cluster.start(COORDINATOR)

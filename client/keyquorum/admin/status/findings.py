@@ -22,6 +22,7 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import duration, utc
 from keyquorum_runtime.joining.roster_reports import conflict
 from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.crashes import custodian_crash_findings
 from keyquorum_runtime.readiness.findings import (
     Finding,
     Layer,
@@ -184,6 +185,12 @@ def dry_run_findings(
         text = f"it is trusted by {', '.join(trusting)}, and protects nothing. Never use it with real data"
         signed = all(each.verified for each in custodians if each.trusts_development_hardware)
         yield Finding(False, "simulated hardware", text, verified=signed)
+
+
+def crash_findings(custodians: Sequence[CustodianHealth], quorum: Quorum) -> Iterator[Finding]:
+    """The custodians' background tasks that keep crashing."""
+    serving = {custodian.custodian: custodian.crashing_tasks for custodian in custodians if custodian.serving}
+    return custodian_crash_findings(serving, quorum, [each.custodian for each in custodians if each.verified])
 
 
 def reserve_findings(

@@ -13,6 +13,7 @@ from keyquorum_core.survival import Survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_runtime.readiness.calendar import CalendarEntry
+from keyquorum_runtime.readiness.crashes import CrashReport
 from keyquorum_runtime.readiness.serving import PAUSED, backup_lacks, in_words, is_in_backup, why_not_serving
 
 
@@ -91,6 +92,8 @@ class CustodianHealth:
     backup_lacks: tuple[str, ...] | None = None
     """``KEY/EPOCH`` for each of its epochs that this backup lacks. None if there is no backup, or if it lacks too many
     to list."""
+    crashing_tasks: tuple[CrashReport, ...] = ()
+    """Its background tasks that keep crashing."""
 
     def has_backup_of(self, key_id: str, epoch: int) -> bool:
         """Whether the custodian's newest backup contains its seeds for this epoch."""
@@ -163,6 +166,7 @@ def custodian_health(entry: RosterCustodian, said: pb.CustodianStatus | None, no
         policy_digest=described.policy_digest[:64],
         backup_at=described.backup.made_at if described.HasField("backup") else None,
         backup_lacks=backup_lacks(described.backup),
+        crashing_tasks=CrashReport.read(described.crashing_tasks),
     )
 
 

@@ -21,6 +21,7 @@ from keyquorum.cluster.keys import KeyRecord, fetch_epochs, is_imported_as_newes
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.uses import some_of
 from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import ROSTER, UPGRADED
 from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS
@@ -31,6 +32,7 @@ from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.readiness.findings import Finding, Layer
 from keyquorum_runtime.readiness.storage import REBUILDING
+from keyquorum_runtime.readiness.verdicts import epochs_to_confirm
 from keyquorum_runtime.rpc.unverified import to_verify
 
 _SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
@@ -218,6 +220,24 @@ async def unconfirmed_older(
                 if is_newest:
                     doubted.discard((each.key_id, each.epoch))
     return doubted
+
+
+async def uncommitted(changes: ClusterChanges, profile: Profile, keys: Sequence[KeyHealth]) -> set[tuple[str, int]]:
+    """The epochs that a quorum holds, but that a decryption would refuse because no quorum confirms them.
+
+    Custodians keep their seeds when a successor ledger begins, but the certificates must be committed again."""
+    records = [key.record for key in keys if key.verified and key.record is not None and not key.canary]
+    of_each_roster = {record.roster_digest: record for record in records}
+    older_rosters = {digest for digest, record in of_each_roster.items() if may_be_older(record, profile)}
+    entered = {record.certificate_sha256: record for record in records if record.roster_digest not in older_rosters}
+    asked = epochs_to_confirm((record.created_at, digest) for digest, record in entered.items())
+    epochs = [UnverifiedEpoch(entered[digest].key_id, entered[digest].epoch, digest) for digest in asked]
+    if epochs:
+        with suppress(KeyquorumError):  # the coordinator must not hide the failure by keeping statements back
+            # For a question about keys, the coordinator does not wait for a custodian that hangs.
+            stated = await changes.about_keys((), asked, [epochs[0].key_id])
+            epochs = [epoch for epoch in epochs if not epoch.is_committed(stated.current, profile.quorum)]
+    return {(epoch.key_id, epoch.epoch) for epoch in epochs}
 
 
 async def import_is_due(changes: ClusterChanges, profile: Profile, keys: Sequence[KeyHealth]) -> bool:

@@ -15,6 +15,7 @@ from keyquorum.cluster.profile import Profile
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.readiness.calendar import CalendarEntry, of_pending
+from keyquorum_runtime.readiness.findings import Finding, commit_findings
 from keyquorum_runtime.readiness.storage import StorageFaults
 from keyquorum_runtime.readiness.subjects import MAX_CLASSIFICATIONS
 from keyquorum_runtime.readiness.verdicts import (
@@ -37,6 +38,8 @@ class Judged:
 
     prospects: tuple[Prospect, ...] = ()
     ends: tuple[CalendarEntry, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    """The causes that no prospect shows in full."""
 
 
 async def ask(
@@ -64,10 +67,18 @@ def judge(
     keys: Sequence[KeyHealth],
     message: pb.ClusterStatusResponse,
     previous_rules: Collection[Quorum] = (),
+    uncommitted: Collection[tuple[str, int]] = (),
 ) -> Judged:
     """``message`` is the coordinator's word. It can only make a prospect worse, except about the witnesses."""
     epochs = {
-        (key.key_id, key.epoch): ServedEpoch(key.record.quorum, key.lacking, key.active, key.canary, key.verified)
+        (key.key_id, key.epoch): ServedEpoch(
+            key.record.quorum,
+            key.lacking,
+            key.active,
+            key.canary,
+            key.verified,
+            committed=(key.key_id, key.epoch) not in uncommitted,
+        )
         for key in keys
         if key.record is not None
     }
@@ -84,4 +95,5 @@ def judge(
         epochs, absent, witnesses, admission, refusals, StorageFaults.read(message), previous_rules
     )
     prospects = outlooks.prospects(given)
-    return Judged(prospects, (*own_expiries(prospects), *of_pending(outlooks.pending_expiries(witnesses))))
+    ends = *own_expiries(prospects), *of_pending(outlooks.pending_expiries(witnesses))
+    return Judged(prospects, ends, tuple(commit_findings(epochs, absent)))

@@ -40,6 +40,7 @@ from keyquorum_core.legacy.signed_notices import lost_keepers
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, note_crash
 from keyquorum_runtime.waiting import end_tasks
 
 _FIRST_PAUSE = 30.0
@@ -47,6 +48,7 @@ _LONGEST_PAUSE = 3600.0
 _ACTIVATE_TIMEOUT = 30.0
 _MAX_WAITING = 16  # ceremonies of one kind
 
+MAINTAINING = Duty("rotating, repairing and erasing keys")
 _log = logger()
 
 
@@ -404,6 +406,7 @@ def _log_failure(what: Hashable, error: Exception) -> None:
         _log.warning("maintenance.postponed", what=str(what), reason=str(error.reason), message=error.message)
     else:
         _log.error("maintenance.internal_error", what=str(what), **failure(error))
+        note_crash(MAINTAINING, error)
 
 
 def _is_same_order(running: CeremonyPlan, new: CeremonyPlan) -> bool:

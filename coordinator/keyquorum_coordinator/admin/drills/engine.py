@@ -70,7 +70,7 @@ from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.engine import CedarDecision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.system.loops import keep_running
+from keyquorum_runtime.system.loops import Duty, keep_running
 from keyquorum_runtime.tls.pairs import TlsSource
 
 PLAYS: Final[Mapping[str, Callable[[Rehearsal], Awaitable[None]]]] = {
@@ -373,7 +373,7 @@ class DrillEngine:
             _log.error("drill.taken_over", drill=drill_id)
             lost()
 
-        task = asyncio.create_task(keep_running(beat))
+        task = asyncio.create_task(keep_running(Duty("renewing a drill's lease"), beat))
         try:
             yield
         finally:

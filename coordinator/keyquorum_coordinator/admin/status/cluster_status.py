@@ -12,7 +12,7 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, partial
 
 from sqlalchemy import select
@@ -32,10 +32,12 @@ from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
 from keyquorum_coordinator.sharing.delegation_expiries import DelegationExpiries
 from keyquorum_coordinator.storage.database import Database, QuarantineRow
-from keyquorum_coordinator.storage.rosters import stored_previous_rules
+from keyquorum_coordinator.storage.rosters import older_rosters, stored_previous_rules
 from keyquorum_core.changes.agreement import LedgerStatements
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.operators.previous_rules import PreviousRule
+from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -49,6 +51,8 @@ from keyquorum_runtime.readiness.calendar import (
     of_pending,
     of_roster,
 )
+from keyquorum_runtime.readiness.crashes import CrashReport, coordinator_crash_findings, custodian_crash_findings
+from keyquorum_runtime.readiness.findings import Finding, admission_findings, commit_findings
 from keyquorum_runtime.readiness.serving import backup_lacks, in_words, is_in_backup, why_not_serving
 from keyquorum_runtime.readiness.storage import StorageFaults
 from keyquorum_runtime.readiness.verdicts import (
@@ -57,8 +61,10 @@ from keyquorum_runtime.readiness.verdicts import (
     Prospect,
     ReadinessContext,
     ServedEpoch,
+    epochs_to_confirm,
     own_expiries,
 )
+from keyquorum_runtime.system.loops import CrashMonitor
 
 _MAX_DESCRIPTION = 512 << 10  # bytes of a custodian's description; it is passed on to clients with limits of their own
 _MAX_LISTS = 40 << 20  # bytes of the lists of keys of all custodians together
@@ -79,9 +85,24 @@ class _Keys:
     """Custodians whose description is too old: it doesn't mention an epoch that they should hold."""
 
 
+@dataclass(frozen=True, slots=True)
+class ClusterOutlook:
+    """``findings`` has the causes that no prospect shows in full."""
+
+    prospects: tuple[Prospect, ...]
+    calendar: list[CalendarEntry]
+    findings: tuple[Finding, ...]
+
+
 def _quarantined(session: Session) -> list[str]:
     held = select(QuarantineRow.worker).where(QuarantineRow.lifted_at.is_(None))
     return list(session.scalars(held.distinct().order_by(QuarantineRow.worker).limit(100)))
+
+
+def _with_cluster_id(roster: Roster, session: Session) -> set[str]:
+    """The digests of the rosters under which an epoch's certificate must enter the ledger."""
+    chain = [roster, *map(peek_roster, older_rosters(session, roster))]
+    return {each.digest for each in chain if each.cluster_id}
 
 
 class StatusReporter:
@@ -99,6 +120,7 @@ class StatusReporter:
         roster_envelope: bytes,
         *,
         storage_faults: Callable[[], Awaitable[StorageFaults]],
+        crashes: CrashMonitor,
         database: Database,
         policy: CoordinatorPolicy,
         certificates: CertificateWatch,
@@ -123,6 +145,7 @@ class StatusReporter:
         self._clock = clock
         self._status = SharedComputation(self._compute)
         self._storage_faults = storage_faults
+        self._crashes = crashes
         self._keys: _Keys | None = None
 
     async def status(self, known: str = "") -> pb.ClusterStatusResponse:
@@ -158,6 +181,7 @@ class StatusReporter:
             storage_problems=faults.problems,
             store_unreadable=faults.is_store_unreadable,
             unusable_data=faults.unusable_data,
+            crashing_tasks=self._crashes.crashing(),
             ceremonies=[ceremony_message(each) for each in await self._ceremonies.records(running=True)],
             ledger=self._ledger(),
             drills=await self._drills() if self._drills is not None else (),
@@ -181,19 +205,34 @@ class StatusReporter:
         reasons = {status.health.custodian: why_not_serving(status, now) for status in self._custodians()}
         return {name: in_words(why) for name, why in reasons.items() if why}
 
-    async def outlook(
-        self, asker: DryRunClient, faults: StorageFaults
-    ) -> tuple[str, tuple[Prospect, ...], list[CalendarEntry]]:
-        """Why the policy admits nothing, if so, and the prospects and the calendar of an operator's status."""
+    def crash_findings(self) -> list[Finding]:
+        """The background tasks that keep crashing, here and at the custodians."""
+        absent = self.absent()
+        serving = {
+            name: CrashReport.read(link.described.crashing_tasks)
+            for name, link in self._fanout.links.items()
+            if name not in absent and link.described is not None
+        }
+        return [
+            *coordinator_crash_findings(CrashReport.read(self._crashes.crashing())),
+            *custodian_crash_findings(serving, self._fanout.quorum),
+        ]
+
+    async def outlook(self, asker: DryRunClient, faults: StorageFaults) -> ClusterOutlook:
+        """What an operator's status would show."""
         links, roster = self._fanout.links, self._fanout.roster
         refusal, refusals, own = await self._database.call(self._policy.outlook)
         epochs, dates = {}, []
+        entered: dict[UnverifiedEpoch, int] = {}
+        ledger_rosters = await self._database.read(partial(_with_cluster_id, roster))
         for each in (await self._present_keys()).stored:
             where = each.key_id, each.epoch
             if each.state != "destroyed" and (certified := await self._certified.of(*where)) is not None:
                 lacking = {name: "it lacks the epoch" for name, link in links.items() if where not in link.keys}
                 epochs[where] = ServedEpoch(certified.quorum, lacking, each.state == "active", certified.policy.canary)
                 dates.append((*where, certified.policy, certified.created_at, each.retired_at))
+                if certified.roster_digest in ledger_rosters and not certified.policy.canary:
+                    entered[UnverifiedEpoch(*where, certified.digest)] = certified.created_at
         described = {name: link.described.ends[:256] for name, link in links.items() if link.described is not None}
         reported = joined({name: map(CalendarEntry.read, ends) for name, ends in described.items()})
         calendar = [*of_roster(roster), *self.of_certificates(), *own, *reported, *of_epochs(dates)]
@@ -202,7 +241,8 @@ class StatusReporter:
         verdict = CustodianVerdict.of_coordinator(refusal, own)
         previous = await self._previous_rules()
         given = ReadinessContext(epochs, self.absent(), witnesses, verdict, refusals, faults, previous)
-        return refusal, *await self._judged(asker, given, witnesses, calendar)
+        judged = await self._judged(asker, given, entered, calendar)
+        return replace(judged, findings=(*admission_findings(refusal), *judged.findings))
 
     async def _previous_rules(self) -> dict[Quorum, PreviousRule]:
         return await self._database.read(partial(stored_previous_rules, self._fanout.roster, int(self._clock())))
@@ -217,18 +257,29 @@ class StatusReporter:
         return keys
 
     async def _judged(
-        self, asker: DryRunClient, given: ReadinessContext, witnesses: list[str], calendar: list[CalendarEntry]
-    ) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
-        """The custodians' verdicts as prospects, and the calendar with their ends."""
+        self,
+        asker: DryRunClient,
+        given: ReadinessContext,
+        entered: Mapping[UnverifiedEpoch, int],
+        calendar: list[CalendarEntry],
+    ) -> ClusterOutlook:
+        """The custodians' verdicts as prospects, and the calendar with their ends. ``entered`` has the creation time of
+        each epoch whose certificate must be committed."""
         roster = self._fanout.roster
-        question = Question(secrets.token_hex(16), outlook=True)
+        asked = epochs_to_confirm((created_at, epoch.digest) for epoch, created_at in entered.items())
+        question = Question(secrets.token_hex(16), changes=asked, outlook=True)
         answer = await asker.ask(question, None)
 
-        def combine() -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
+        def combine() -> ClusterOutlook:
             statements = LedgerStatements(roster, question, dict(answer.statements), dict(answer.problems))
             outlooks = DryRuns(roster, statements, dict(answer.contents), answer.subjects)
-            found = outlooks.prospects(given)
-            return found, [*calendar, *own_expiries(found), *of_pending(outlooks.pending_expiries(witnesses))]
+            epochs, quorum = dict(given.epochs), self._fanout.quorum
+            for epoch in entered if quorum.is_qualified(statements.current) else ():
+                if epoch.digest in asked and not epoch.is_committed(statements.current, quorum):
+                    epochs[epoch.key_id, epoch.epoch] = replace(epochs[epoch.key_id, epoch.epoch], committed=False)
+            found = outlooks.prospects(replace(given, epochs=epochs))
+            ends = [*calendar, *own_expiries(found), *of_pending(outlooks.pending_expiries(given.witnesses))]
+            return ClusterOutlook(found, ends, tuple(commit_findings(epochs, given.absent)))
 
         return await asyncio.to_thread(combine)
 

@@ -73,6 +73,7 @@ class Readiness:
             *findings.ledger_findings(ledger.state, ledger.problem),
             *findings.quorum_findings(absent, self._fanout.quorum),
             *(_not_serving(name, why, findings.outage(absent)) for name, why in absent.items()),
+            *self._reporter.crash_findings(),
             *findings.quota_findings(busy_owners(self._fanout)),
             *findings.workers_findings(self._workers_obstacle()),
             *self._from_last_look,
@@ -82,7 +83,7 @@ class Readiness:
     async def _ask(self) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
         try:
             faults = await self._storage_faults()
-            refusal, prospects, calendar = await self._reporter.outlook(self._asker, faults)
+            outlook = await self._reporter.outlook(self._asker, faults)
             awaiting_renewal = await self._reporter.awaiting_renewal()
         except KeyquorumError as error:
             text = f"it cannot ask the custodians what they would release: {error.message}"
@@ -93,12 +94,12 @@ class Readiness:
         }
         self._from_last_look = [
             *findings.storage_findings(StorageFaults(others)),
-            *findings.admission_findings(refusal),
+            *outlook.findings,
             *(findings.previous_rule_finding(key_id, until) for key_id, until in awaiting_renewal.items()),
-            *_weakened_keys(prospects, self._reporter.absent()),
-            *findings.readiness_findings(prospects, int(self._clock())),
+            *_weakened_keys(outlook.prospects, self._reporter.absent()),
+            *findings.readiness_findings(outlook.prospects, int(self._clock())),
         ]
-        return prospects, calendar
+        return outlook.prospects, outlook.calendar
 
 
 def _not_serving(name: str, why: str, summary: str) -> Finding:

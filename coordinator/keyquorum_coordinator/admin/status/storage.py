@@ -17,7 +17,7 @@ from keyquorum_coordinator.storage.engine import use_disk_space
 from keyquorum_coordinator.storage.objects import stored
 from keyquorum_runtime.readiness.storage import DATABASE, LEDGER_DATABASE, STORE
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.system.loops import keep_running
+from keyquorum_runtime.system.loops import Duty, keep_running
 
 _EVERY_SECONDS: Final = 10.0
 _STORE_WRITE_SECONDS: Final = 60.0
@@ -69,7 +69,8 @@ class StorageHealth:
     async def run(self) -> None:
         """Check every part regularly. Runs until it is cancelled."""
         try:
-            await asyncio.gather(*(keep_running(self._repeat, probe) for probe in self._all()))
+            duty = Duty("checking the storage")
+            await asyncio.gather(*(keep_running(duty, self._repeat, probe) for probe in self._all()))
         finally:
             await asyncio.gather(*(probe.close() for probe in self._all()))
 

@@ -41,7 +41,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.system.loops import keep_running
+from keyquorum_runtime.system.loops import Duty, keep_running
 
 _MAX_REASONS = 5
 _MANY = 100
@@ -96,7 +96,8 @@ class Dispatcher:
         matched = asyncio.create_task(self._matched.wait())
         self._woken.set()
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(keep_running(self._match_until_none_waits))
+            duty = Duty("dispatching jobs", essential=True)
+            self._task = asyncio.create_task(keep_running(duty, self._match_until_none_waits))
         try:
             first: list[asyncio.Future[Any]] = [future, matched]
             await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)

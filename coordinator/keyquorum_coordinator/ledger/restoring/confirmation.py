@@ -45,6 +45,7 @@ from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import LedgerStatus
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, monitored
 from keyquorum_runtime.waiting import end_tasks
 
 State: TypeAlias = Literal["current", "asking", "standby", "behind", "forked"]
@@ -157,7 +158,8 @@ class NewestLogCheck:
             # Noted first, so that a connection during the look also ends the wait.
             absent = [link for link in self._fanout.links.values() if not link.first_stream.is_set()]
             try:
-                again = await self._look()
+                with monitored(Duty("comparing the ledger with the custodians'", essential=True)):
+                    again = await self._look()
             except KeyquorumError as error:
                 if not self._ledger.confirmed or error.reason is Reason.LEDGER_FORK:
                     self._stop("forked" if error.reason is Reason.LEDGER_FORK else "asking", error)

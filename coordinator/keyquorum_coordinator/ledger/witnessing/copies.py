@@ -29,6 +29,7 @@ from keyquorum_core.ledger.tiles import MAX_ENTRY, TILE_WIDTH
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, monitored
 
 KEPT_LEAVES: Final = 65_536
 """How many of the newest leaves custodians keep."""
@@ -148,8 +149,9 @@ class Copies:
 
     async def _attempt(self, link: CustodianLink) -> None:
         try:
-            if link.connected:
-                await self._update(link)
+            with monitored(Duty(f"copying the ledger to {link.id}")):
+                if link.connected:
+                    await self._update(link)
         except KeyquorumError as error:
             _log.warning("ledger.not_copied", custodian=link.id, reason=str(error.reason), message=error.message)
         except Exception as error:

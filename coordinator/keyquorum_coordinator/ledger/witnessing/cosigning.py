@@ -45,6 +45,7 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import Question
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, monitored
 
 _SLOW_SECONDS = 0.2  # after this time, a proof no longer waits for more than a quorum
 _RETRY_SECONDS = 0.5
@@ -63,6 +64,7 @@ _LONGEST_DELAY = 5.0
 _UNHEARD = pb.ReleaseRequest(unheard=True).SerializeToString()
 _ALARMS = frozenset({Reason.LEDGER_FORK, Reason.LEDGER_ROLLBACK})
 
+COSIGNING = Duty("collecting cosignatures", essential=True)
 _log = logger()
 
 
@@ -193,8 +195,9 @@ class Witnesses:
         while True:
             due = await self._spares.due()
             try:
-                async with self._order:
-                    await self._send_held(self._fanout.links[custodian] for custodian in due)
+                with monitored(Duty("asking spare custodians")):
+                    async with self._order:
+                        await self._send_held(self._fanout.links[custodian] for custodian in due)
             except Exception as error:  # this must not end the cosigning
                 _log.error("ledger.internal_error", **failure(error))
 
@@ -589,7 +592,8 @@ class Witnesses:
 def _errors_logged() -> Iterator[None]:
     """Cosigning must go on after any error: without cosignatures, custodians stop releasing."""
     try:
-        yield
+        with monitored(COSIGNING):
+            yield
     except KeyquorumError as error:
         _log.error("ledger.not_cosigned", reason=str(error.reason), message=error.message)
     except Exception as error:

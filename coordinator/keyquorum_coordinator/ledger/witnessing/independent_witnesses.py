@@ -24,6 +24,7 @@ from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare
 from keyquorum_core.ledger.notes import MAX_NOTE, parse_signature_lines
 from keyquorum_core.operators.roster_entries import IndependentWitness
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.system.loops import Duty, monitored
 
 _SECONDS: Final = 20.0
 _HURRY_SECONDS: Final = 5.0
@@ -88,7 +89,8 @@ class IndependentWitnesses:
         while True:
             await self._sequencer.writable()
             try:
-                await self.ask(witness)
+                with monitored(Duty(f"asking witness {witness.name}")):
+                    await self.ask(witness)
                 problem = ""
             except KeyquorumError as error:
                 problem = f"{error.reason}: {error.message}"

@@ -181,5 +181,6 @@ def _describe(
         backup=backup,
         unheard=node.restore_state.unheard,
         ledger_warnings=node.ledger_warnings(),
+        crashing_tasks=node.crashes.crashing(),
         operator_recovery=state_message(announced) if announced is not None else None,
     )
