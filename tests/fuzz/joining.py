@@ -1,6 +1,7 @@
-"""The parsers of links, words, items on a board, added owners, and cluster.yaml."""
+"""The parsers of links, words, items on a board, added owners, cluster.yaml, and recovery copies."""
 
 from keyquorum.admin.proposals.declaration import read_declaration
+from keyquorum_core.crypto.recovery_copy import RecoveryCopy, parse_copied_files, parse_recovery_code
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.joining.fingerprint_phrase import parse_phrase
 from keyquorum_core.joining.link import BoardLink
@@ -36,4 +37,7 @@ JOINING = (
     Target("roster-report", RosterReport.parse, lambda: [RosterReport(bytes(16), "ch-1", "ab" * 32, 3, b"s").encode()]),
     Target("added-owners", read_added, lambda: [_ADDED]),
     Target("cluster-yaml", read_declaration, lambda: [_CLUSTER % _WORDS]),
+    Target("recovery-copy", RecoveryCopy.parse, lambda: [load("recovery-copy")["vectors"][0]["sealed"]]),
+    Target("copied-files", parse_copied_files, lambda: [b'{"profile.toml":"YQ==","rosters/1.json":""}']),
+    Target("recovery-code", lambda data: parse_recovery_code(data.decode("latin-1")), lambda: [b"AB27-" * 8]),
 )

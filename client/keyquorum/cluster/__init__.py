@@ -21,5 +21,5 @@
 - ``inheritance``: what the caller has inherited
 - ``team``: a team's identity and delegates
 - ``workloads``: acting for an owner without a stored secret
-- ``commands``: the commands for key files and certificates
+- ``commands``: the commands for certificates and the key agent
 """

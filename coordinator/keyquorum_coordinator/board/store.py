@@ -26,6 +26,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, ROSTER, Document, read_members
 from keyquorum_core.joining.link import BoardLink, pin_of
 from keyquorum_core.joining.pools import replicas_in
+from keyquorum_core.joining.recertification import verify_recertification
 from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.times import utc
@@ -237,7 +238,23 @@ class Board:
                 return certify_replica(
                     self.config, self.register.roster, self.listed, member, caller.replica, caller.csr, self._now()
                 )
-            return self._only_certificate(member, self._now())
+            first = self._only_certificate(member, self._now())
+            return self._recertify(member, first, caller.recertification) if caller.recertification else first
+
+    def _recertify(self, member: JoinRequest, first: bytes, envelope: bytes) -> bytes:
+        """A new certificate for the same TLS key. It is not retained, because the ticket alone must not get it."""
+        verify_recertification(envelope, member)
+        # The TLS key was withdrawn because a thief has it, who may have the key file too.
+        if dates_of(first)[0] < refused_before(self.config, str(member)):
+            raise RefusedError(
+                Reason.REVOKED,
+                f"the coordinator's admin has revoked this TLS key of {member}",
+                next_step="Get a certificate for a new one, with `keyquorum identity request`.",
+            )
+        date = self._date_for(member, self._now())
+        return load_authority(self.config).certify(
+            member.cluster, member.role, member.name, member.parts["csr"], now=date
+        )
 
     def _only_certificate(self, member: JoinRequest, now: int) -> bytes:
         note = f"certificate {member.digest}"

@@ -7,4 +7,5 @@
 - ``signed_record``: the base class of records that one identity signs
 - ``delegate``: who signs a document in its owner's place
 - ``keywrap``: encrypts key files with a passphrase
+- ``recovery_copy``: encrypts a profile together with its key file
 """

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fkeyquorum_protos/v1/board.proto\x12\x0ckeyquorum.v1\"^\n\tBoardPass\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x12\n\ninvitation\x18\x02 \x01(\x0c\x12\x0e\n\x06ticket\x18\x03 \x01(\x0c\x12\x0f\n\x07replica\x18\x04 \x01(\t\x12\x0b\n\x03\x63sr\x18\x05 \x01(\x0c\"J\n\x10ReadBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\r\n\x05known\x18\x02 \x03(\x0c\"D\n\x11ReadBoardResponse\x12\x0e\n\x06listed\x18\x01 \x03(\x0c\x12\r\n\x05items\x18\x02 \x03(\x0c\x12\x10\n\x08moved_to\x18\x03 \x01(\t\"K\n\x12PostToBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\x0c\n\x04item\x18\x02 \x01(\x0c\"\x15\n\x13PostToBoardResponse\"\'\n\x10\x42oardCertificate\x12\x13\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0c\x32\xe1\x01\n\x05\x42oard\x12G\n\x04Read\x12\x1e.keyquorum.v1.ReadBoardRequest\x1a\x1f.keyquorum.v1.ReadBoardResponse\x12K\n\x04Post\x12 .keyquorum.v1.PostToBoardRequest\x1a!.keyquorum.v1.PostToBoardResponse\x12\x42\n\x07\x43\x65rtify\x12\x17.keyquorum.v1.BoardPass\x1a\x1e.keyquorum.v1.BoardCertificateb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fkeyquorum_protos/v1/board.proto\x12\x0ckeyquorum.v1\"w\n\tBoardPass\x12\x0f\n\x07\x63luster\x18\x01 \x01(\t\x12\x12\n\ninvitation\x18\x02 \x01(\x0c\x12\x0e\n\x06ticket\x18\x03 \x01(\x0c\x12\x0f\n\x07replica\x18\x04 \x01(\t\x12\x0b\n\x03\x63sr\x18\x05 \x01(\x0c\x12\x17\n\x0frecertification\x18\x06 \x01(\x0c\"J\n\x10ReadBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\r\n\x05known\x18\x02 \x03(\x0c\"D\n\x11ReadBoardResponse\x12\x0e\n\x06listed\x18\x01 \x03(\x0c\x12\r\n\x05items\x18\x02 \x03(\x0c\x12\x10\n\x08moved_to\x18\x03 \x01(\t\"K\n\x12PostToBoardRequest\x12\'\n\x06\x63\x61ller\x18\x01 \x01(\x0b\x32\x17.keyquorum.v1.BoardPass\x12\x0c\n\x04item\x18\x02 \x01(\x0c\"\x15\n\x13PostToBoardResponse\"\'\n\x10\x42oardCertificate\x12\x13\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0c\x32\xe1\x01\n\x05\x42oard\x12G\n\x04Read\x12\x1e.keyquorum.v1.ReadBoardRequest\x1a\x1f.keyquorum.v1.ReadBoardResponse\x12K\n\x04Post\x12 .keyquorum.v1.PostToBoardRequest\x1a!.keyquorum.v1.PostToBoardResponse\x12\x42\n\x07\x43\x65rtify\x12\x17.keyquorum.v1.BoardPass\x1a\x1e.keyquorum.v1.BoardCertificateb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,17 +32,17 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'keyquorum_protos.v1.board_p
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_BOARDPASS']._serialized_start=49
-  _globals['_BOARDPASS']._serialized_end=143
-  _globals['_READBOARDREQUEST']._serialized_start=145
-  _globals['_READBOARDREQUEST']._serialized_end=219
-  _globals['_READBOARDRESPONSE']._serialized_start=221
-  _globals['_READBOARDRESPONSE']._serialized_end=289
-  _globals['_POSTTOBOARDREQUEST']._serialized_start=291
-  _globals['_POSTTOBOARDREQUEST']._serialized_end=366
-  _globals['_POSTTOBOARDRESPONSE']._serialized_start=368
-  _globals['_POSTTOBOARDRESPONSE']._serialized_end=389
-  _globals['_BOARDCERTIFICATE']._serialized_start=391
-  _globals['_BOARDCERTIFICATE']._serialized_end=430
-  _globals['_BOARD']._serialized_start=433
-  _globals['_BOARD']._serialized_end=658
+  _globals['_BOARDPASS']._serialized_end=168
+  _globals['_READBOARDREQUEST']._serialized_start=170
+  _globals['_READBOARDREQUEST']._serialized_end=244
+  _globals['_READBOARDRESPONSE']._serialized_start=246
+  _globals['_READBOARDRESPONSE']._serialized_end=314
+  _globals['_POSTTOBOARDREQUEST']._serialized_start=316
+  _globals['_POSTTOBOARDREQUEST']._serialized_end=391
+  _globals['_POSTTOBOARDRESPONSE']._serialized_start=393
+  _globals['_POSTTOBOARDRESPONSE']._serialized_end=414
+  _globals['_BOARDCERTIFICATE']._serialized_start=416
+  _globals['_BOARDCERTIFICATE']._serialized_end=455
+  _globals['_BOARD']._serialized_start=458
+  _globals['_BOARD']._serialized_end=683
 # @@protoc_insertion_point(module_scope)

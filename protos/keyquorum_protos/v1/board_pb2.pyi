@@ -29,6 +29,7 @@ class BoardPass(_message.Message):
     TICKET_FIELD_NUMBER: _builtins.int
     REPLICA_FIELD_NUMBER: _builtins.int
     CSR_FIELD_NUMBER: _builtins.int
+    RECERTIFICATION_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     invitation: _builtins.bytes
     """From the link."""
@@ -37,6 +38,8 @@ class BoardPass(_message.Message):
     replica: _builtins.str
     """Only for Certify, with the ticket of a pool: the replica's name, and its signing request (PKCS #10, PEM)."""
     csr: _builtins.bytes
+    recertification: _builtins.bytes
+    """Only for Certify: an owner's or operator's signed request for a new certificate (docs/spec/joining.md)."""
     def __init__(
         self,
         *,
@@ -45,10 +48,11 @@ class BoardPass(_message.Message):
         ticket: _builtins.bytes = ...,
         replica: _builtins.str = ...,
         csr: _builtins.bytes = ...,
+        recertification: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "csr", b"csr", "invitation", b"invitation", "replica", b"replica", "ticket", b"ticket"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "csr", b"csr", "invitation", b"invitation", "recertification", b"recertification", "replica", b"replica", "ticket", b"ticket"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -68,9 +68,9 @@ class BoardClient:
         with self._stub() as stub:
             stub.Post(pb.PostToBoardRequest(caller=self._caller, item=item), timeout=self._seconds)
 
-    def certify(self, replica: str = "", csr: bytes = b"") -> bytes:
+    def certify(self, replica: str = "", csr: bytes = b"", *, recertification: bytes = b"") -> bytes:
         """The caller's certificate (PEM). A pool names one of its replicas, and sends that one's signing request."""
-        request = pb.BoardPass(replica=replica, csr=csr)
+        request = pb.BoardPass(replica=replica, csr=csr, recertification=recertification)
         request.MergeFrom(self._caller)
         with self._stub() as stub:
             answer = stub.Certify(request, timeout=self._seconds)

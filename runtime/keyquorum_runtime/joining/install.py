@@ -98,10 +98,12 @@ def signing_request(folder: Path, role: str, name: str) -> bytes:
     return request
 
 
-def install_certificate(member: Member) -> str:
-    """Fetches an admitted caller's certificate. Returns the lines of TOML that name it."""
+def install_certificate(member: Member, recertification: bytes = b"") -> str:
+    """Fetches an admitted caller's certificate. Returns the lines of TOML that name it.
+
+    With a signed ``recertification``, the board issues a new one."""
     certificate, key = (member.folder / f"{member.request.name}-{part}.pem" for part in ("cert", "key"))
-    issued = member.board.certify()
+    issued = member.board.certify(recertification=recertification)
     check_pair(TlsIdentity(issued, content_of(key)), f"{member.request}, as the coordinator issued it,")
     replace_file(certificate, issued)
     return f'tls_certificate = "{certificate.name}"\ntls_key = "{key.name}"\n'

@@ -140,6 +140,11 @@ class JoiningStore:
             database.executemany("INSERT INTO items VALUES (?, ?)", after - before)
         return register
 
+    def snapshot(self) -> bytes:
+        """The content of the file between two changes."""
+        with self._transaction() as database:
+            return database.serialize()
+
     def forget(self, request: JoinRequest) -> None:
         with self._transaction() as database:
             database.execute("DELETE FROM items WHERE data = ?", (request.encode(),))

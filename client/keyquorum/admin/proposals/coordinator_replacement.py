@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -11,7 +10,7 @@ from typing import Final
 
 from keyquorum.admin.proposals.inbox import Inbox
 from keyquorum.admin.proposals.items import OperatorView
-from keyquorum.admin.proposals.joining import update_profile
+from keyquorum.admin.proposals.joining import update_profile, use_certificate
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, ROSTER, Document, read_members
 from keyquorum_core.joining.fingerprint_phrase import parse_phrase
@@ -22,7 +21,6 @@ from keyquorum_core.operators.roster import Roster, sign_roster
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.differences import names_keys_of
-from keyquorum_runtime.joining.install import install_certificate
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.moving import with_member
 from keyquorum_runtime.joining.roster_reports import RosterReport, conflict, find_conflict, reports_among
@@ -62,14 +60,7 @@ def renew_profile(profile: Path, request: JoinRequest) -> None:
     member.look()
     update_profile(member, profile)
     replace_file(profile.parent / "drill.pub.json", request.parts["public"])
-    install_certificate(member)
-    # A profile that was written by hand can name other files.
-    text = read_bytes(profile, "profile").decode()
-    heading = re.search(rf"(?m)^\[{member.request.role}\].*\n", text)
-    if heading is not None:
-        section = with_member(text[heading.end() :], "tls_certificate", f"{member.request.name}-cert.pem")
-        section = with_member(section, "tls_key", f"{member.request.name}-key.pem")
-        replace_file(profile, (text[: heading.end()] + section).encode())
+    use_certificate(profile, member)
 
 
 def documents_for(request: JoinRequest, view: OperatorView, now: int) -> list[Document]:

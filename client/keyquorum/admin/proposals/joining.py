@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -16,7 +17,7 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
-from keyquorum_runtime.joining.moving import follow_move
+from keyquorum_runtime.joining.moving import follow_move, with_member
 
 
 def key_file(profile: Path, role: str, name: str) -> Path:
@@ -104,6 +105,18 @@ def catch_up(profile: Path) -> bool:
         return False
     taken = [member.restore(roster.envelope) for roster in chain if not member.sees(roster)]
     return taken[-1]
+
+
+def use_certificate(profile: Path, member: Member, recertification: bytes = b"") -> None:
+    """Fetches the member's TLS certificate from the board, and names it in the profile."""
+    install.install_certificate(member, recertification)
+    # A profile that was written by hand can name other files.
+    text = read_bytes(profile, "profile").decode()
+    heading = re.search(rf"(?m)^\[{member.request.role}\].*\n", text)
+    if heading is not None:
+        section = with_member(text[heading.end() :], "tls_certificate", f"{member.request.name}-cert.pem")
+        section = with_member(section, "tls_key", f"{member.request.name}-key.pem")
+        replace_file(profile, (text[: heading.end()] + section).encode())
 
 
 def _write_profile(member: Member, profile: Path, register: Register) -> None:

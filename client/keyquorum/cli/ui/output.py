@@ -33,6 +33,7 @@ __all__ = [
     "detail",
     "emit",
     "has_joined",
+    "is_passphrase_given",
     "line",
     "needs_profile",
     "new_passphrase",
@@ -183,6 +184,11 @@ def new_passphrase(file: Path | None, what: str) -> str:
     if _prompt("Repeat the passphrase: ") != first:
         raise RefusedError(Reason.PASSPHRASE, "the two passphrases differ", next_step="Try again")
     return first
+
+
+def is_passphrase_given(file: Path | None) -> bool:
+    """Whether the passphrase needs no prompt. The caller may then be a script, even in a terminal."""
+    return file is not None or bool(os.environ.get(PASSPHRASE))
 
 
 def _given_passphrase(file: Path | None) -> str:

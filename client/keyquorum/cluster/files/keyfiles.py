@@ -165,7 +165,8 @@ def unlock(path: Path, role: str, name: str | None, passphrase: PassphraseSource
     except UnavailableError as error:
         if error.reason is Reason.NOT_FOUND:
             error.next_step = (
-                "Restore it from your backup. Without it, the results of earlier jobs can't be decrypted. "
+                "Restore your recovery copy with `keyquorum identity restore`. Without it, the results of earlier jobs"
+                " can't be decrypted. "
                 "`keyquorum identity create` makes new keys for new jobs."
             )
         raise

@@ -29,6 +29,7 @@ _LOCAL = [
         ways={
             "age identity": printed("age identity"),
             "close": lambda me: me.client.close(),
+            "identity backup": printed("identity backup {out}"),
             "prepare budget": printed("prepare budget {name} --set 1"),
             "recover": printed("recover --derived demo:1:data:files --dir {out}"),
             "roster show": lambda me: me.read(f"roster show {me.stage.layout.root}/roster.json"),

@@ -178,6 +178,14 @@ def _admitted(me: Person) -> None:
     me.facts.words = said["own_words"]
 
 
+def _copied(me: Person) -> None:
+    """A new owner has joined, and then lost all but its recovery copy."""
+    _admitted(me)
+    me.facts.copy = me.path()
+    me.read("join {link} --name {name} --words '{words}' --profile {joined} --recovery-copy {copy}")
+    me.facts.joined = me.path() / "profile.toml"
+
+
 def _has_joined(me: Person) -> bool:
     """The new profile works, and has the custodians' roster."""
     try:
@@ -228,6 +236,12 @@ MEMBERS = [
         prepare=_admitted,
         done=_has_joined,
         ways={"join": lambda me: me.read("join {link} --name {name} --words '{words}' --profile {joined}")},
+        **_ON_THE_BOARD,
+    ),
+    Changing(
+        prepare=_copied,
+        done=_has_joined,
+        ways={"identity restore": lambda me: me.read("identity restore {copy} --profile {joined}")},
         **_ON_THE_BOARD,
     ),
     Changing(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
 
@@ -31,9 +32,16 @@ ProfileOption = Annotated[
     ),
 ]
 """The profile's path. Unlike in other commands, the file need not exist yet."""
+RecoveryCopyOption = Annotated[
+    str,
+    typer.Option(
+        metavar="FILE|none",
+        help="A file or folder for the encrypted recovery copy of your keys. `none` declines it. Default: a prompt.",
+    ),
+]
 
 
-def _place(profile: str | Path) -> Path:
+def profile_path(profile: str | Path) -> Path:
     if re.fullmatch(r"[\w-]*", str(profile)) and not os.path.isfile(profile):
         return default_profile().parent / profile / default_profile().name
     return Path(profile).expanduser()
@@ -42,7 +50,7 @@ def _place(profile: str | Path) -> Path:
 def inbox_of(profile: str | Path, passphrase_file: Path | None) -> Inbox:
     from keyquorum.admin.proposals import Inbox
 
-    return Inbox(_place(profile), output.passphrase_source(passphrase_file))
+    return Inbox(profile_path(profile), output.passphrase_source(passphrase_file))
 
 
 def join(
@@ -66,17 +74,23 @@ def join(
             " read to you.",
         ),
     ] = "",
+    recovery_copy: RecoveryCopyOption = "",
 ) -> None:
     """Join a cluster as an owner or operator.
 
     The command creates your keys, shows a fingerprint phrase to compare by telephone, waits for the operators'
     approval, and writes your profile. If you run it again, your keys and your phrase stay the same.
 
+    It also writes a recovery copy, which `keyquorum identity restore` restores on another machine. If you give the
+    passphrase in a file or a variable, it does not ask where: the copy is NAME-CLUSTER.kqrecovery in your home folder,
+    or beside a profile that is not in ~/.config.
+
     If you give it the link of a coordinator that replaces a lost one, it moves your profile to that coordinator. An
     operator then types the new coordinator's fingerprint phrase, and signs a roster that names it once a quorum of
     custodians has confirmed the current roster.
     """
     from keyquorum.admin.proposals.joining import begin, require_not_removed, update_profile
+    from keyquorum.admin.recovery_copies.dialogue import CopyWhileJoining, has_terminal
     from keyquorum.cluster.files.keyfiles import passphrase_for
     from keyquorum.cluster.profile import load_profile
     from keyquorum_core.errors import Reason, RefusedError
@@ -91,6 +105,7 @@ def join(
     if roster_in_force and role != "operator":
         raise typer.BadParameter("needs --role operator", param_hint="--roster-in-force")
 
+    @cache
     def passphrase(file: Path) -> str:
         if file.exists():
             return passphrase_for(file, output.passphrase_source(passphrase_file))
@@ -105,16 +120,18 @@ def join(
         signs = role == "operator" and any(not each.needs_words for each in inbox_of(path, None).items())
         return "" if (first or signs) and not register.misses_sponsor else text
 
-    path = _place(profile)
+    path = profile_path(profile)
     if successor := find_successor(link, path.parent):
         _move_to(successor, path, f"{role} {name}", words, passphrase_file, roster_in_force.strip().lower())
         return
     member = begin(link, path, role, name, passphrase, roster)
-    output.note(f"Back up {path.parent} and your passphrase. Your keys cannot be made a second time.")
     if first:
         member.memory.trust(member.request)
     introduce(member, words, load_profile(path, expired=True).roster_envelope if path.exists() else b"")
+    copy = CopyWhileJoining(member, path, recovery_copy, passphrase)
+    copy.offer(may_ask=has_terminal() and not output.is_passphrase_given(passphrase_file))
     wait_for_admission(member, missing)
+    copy.add_profile()
     if member.memory.get("joined"):
         output.line(f"You have joined {member.request.cluster}. Your profile is {path}")
     elif first:
@@ -214,7 +231,7 @@ def sign(
         raise typer.BadParameter("give one FILE that exists, or digests")
     if operator_key and decisions:
         raise typer.BadParameter("--refuse, --postpone and --words need the board, so not --operator-key")
-    if not operator_key and (out is not None or (file is not None and not output.has_joined(_place(profile)))):
+    if not operator_key and (out is not None or (file is not None and not output.has_joined(profile_path(profile)))):
         raise typer.BadParameter("to sign a file without the board, give --operator-key")
     # A digest names exactly what is signed. A file's name does not.
     if file is not None and not (ask or yes) and refuse is None and postpone is None:
@@ -228,13 +245,19 @@ def sign(
 
         sign_file(file, operator_key, out, passphrase_file, ask=ask, as_json=as_json)
         return
-    if file is None and add is None and _is_only_owner(_place(profile)):
+    if file is None and add is None and _is_only_owner(profile_path(profile)):
         from keyquorum.sharing.commands.approval import decide
 
         if postpone is not None or words:
             raise typer.BadParameter("--postpone and --words are for operators")
         decide(
-            _place(profile), passphrase_file, digests or (), refuse, everything=everything, asks=ask, as_json=as_json
+            profile_path(profile),
+            passphrase_file,
+            digests or (),
+            refuse,
+            everything=everything,
+            asks=ask,
+            as_json=as_json,
         )
         return
     with inbox_of(profile, passphrase_file) as inbox:

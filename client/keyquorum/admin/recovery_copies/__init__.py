@@ -1,0 +1,7 @@
+"""Recovery copies, with which an owner or operator survives the loss of a machine or of a passphrase.
+
+- ``writing``: collects a profile's files, and writes and verifies a copy
+- ``restoring``: makes a profile from a copy
+- ``dialogue``: asks where a copy goes, and shows its recovery code
+- ``commands``: the commands
+"""
