@@ -174,7 +174,9 @@ class Cluster:
         self.is_changing_rule = True
         words = self._operators_words() if newcomers else ""
         joining = {name: self._join(name, words) for name in newcomers}
-        self.declare(custodians={name: _words_of(name) for name in self.custodians}, quorum=quorum)
+        # The operator calls only the newcomers. Another custodian may be lost, and have no folder to read from.
+        declared = json.loads(Path("cluster.yaml").read_text())["custodians"]
+        self.declare(custodians=declared | {name: _words_of(name) for name in newcomers}, quorum=quorum)
         self.apply(joining, seconds)
         return dict(self._approvals)
 

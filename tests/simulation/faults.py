@@ -245,10 +245,11 @@ def heal(history):
     restart(history)
     if lost:
         clock.run(5)
+        approvals = 1 + cluster.is_changing_rule  # a pending change of the rule has a request of its own
         outcome = history.procedure(partial(cluster.bring_back, lost))
         if not outcome.ok:
             raise ViolationError(Invariant.RECOVERS, f"{', '.join(lost)} did not come back: {outcome.error}")
-        if again := [name for name, count in outcome.value.items() if count > 1]:
+        if again := [name for name, count in outcome.value.items() if count > approvals]:
             raise ViolationError(Invariant.RECOVERS, f"the admins of {', '.join(again)} had to approve too often")
         history.backups = dict.fromkeys(history.backups)  # the keys have new epochs
     _wait_until_serving(history)

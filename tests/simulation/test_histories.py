@@ -214,6 +214,12 @@ def test_an_upgraded_cluster_grows_to_a_rule_under_which_its_old_custodians_are_
     assert all(f"{line} -> ok" in told for line in ("change_rule 4-of-5", "rewrap d0")), told
 
 
+@pytest.mark.soak
+def test_a_rule_that_is_changed_while_all_custodians_are_lost_takes_effect_with_their_restore(simulate):
+    story = "2-of-3; change_rule 2-of-5; lose_several 5; change_rule 3-of-5"
+    assert "pull alice d0 -> ok" in simulate("--seed", "6091232", "--story", story).partition("The story has ended")[2]
+
+
 def test_background_loops_outlive_a_lack_of_threads(simulate, tmp_path):
     simulate("--story", "2-of-3; lack_threads coordinator 6; lack_threads de-1 6", "--outputs", tmp_path / "outputs")
     assert "background.internal_error" in (tmp_path / "outputs").read_text()
