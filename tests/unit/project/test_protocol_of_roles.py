@@ -18,6 +18,7 @@ EXCEPTIONS = {
     "custodian decide/ceremonies/rebuilding.py _is_older_than_ledger": "the roster of an epoch",
     "coordinator board/hosting.py until_next_roster": "the board outlives each roster, and delivers the upgrade",
     "coordinator admin/ceremonies/learning.py _is_stated": "the roster of an epoch",
+    "coordinator admin/status/cluster_status.py _with_cluster_id": "the rosters of epochs",
     "coordinator rebuilding/checks.py _check_epoch": "the roster of an epoch",
     "coordinator rebuilding/checks.py check_signatures": "compares two ids, if it has one",
     "gpu_worker cluster/rosters.py _require_same_cluster": "compares two ids, if it has one",

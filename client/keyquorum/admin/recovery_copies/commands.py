@@ -114,7 +114,7 @@ def restore(
     """
     import getpass
 
-    from keyquorum.admin.recovery_copies.restoring import Restoration
+    from keyquorum.admin.recovery_copies.restoring import ProfileRestore
     from keyquorum.cluster.files.keyfiles import passphrase_for
     from keyquorum_core.crypto.recovery_copy import MAX_COPY, RecoveryCopy
     from keyquorum_runtime.disk.files import read_bytes
@@ -125,7 +125,7 @@ def restore(
         keys = copy.keys_by_code(getpass.getpass("Recovery code: ") if sys.stdin.isatty() else sys.stdin.readline())
     else:
         keys = copy.keys_by_passphrase(passphrase_for(file, ask))
-    restoration = Restoration(copy, keys, path)
+    restoration = ProfileRestore(copy, keys, path)
     restoration.write(output.new_passphrase(passphrase_file, restoration.key_file.name) if code else "")
     who = f"{restoration.keys.role} {restoration.keys.name}"
     try:

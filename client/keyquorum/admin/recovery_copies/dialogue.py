@@ -86,7 +86,7 @@ def _show_code(code: str) -> None:
 
 def default_folder(profile: Path) -> Path:
     """The home folder for a profile in the usual place, because people overlook and delete hidden folders."""
-    home = Path.home()
+    home = Path(os.path.expanduser("~"))  # unlike Path.home, this works for a user without a home
     return home if profile.absolute().is_relative_to(home / ".config") and os.access(home, os.W_OK) else profile.parent
 
 

@@ -21,7 +21,7 @@ from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 
 
-class Restoration:
+class ProfileRestore:
     """A verified copy, and the profile that it becomes. ``keys`` is the decrypted content of its key file.
 
     Raises ``DIGEST`` for a damaged copy, and ``EXISTS`` if the folder has another profile."""

@@ -21,7 +21,7 @@ from keyquorum_core.encoding.setting_fields import read_table
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import MAX_ROSTER, peek_roster
-from keyquorum_runtime.disk.atomic import replace_file, write_new
+from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.memory import MEMORY, JoiningStore
 
@@ -69,7 +69,7 @@ class CopyWriter:
         files = self._files()
         data = RecoveryCopy.seal(self._keys, self._key_file, by_code, files).encode()
         self._verify(data, files, code)  # a bad copy must not replace a good one
-        (write_new if earlier is None else replace_file)(path, data, mode=0o600)
+        replace_file(path, data, mode=0o600)  # `write_new` needs hard links, which USB drives often lack
         self._verify(read_bytes(path, "recovery copy", MAX_COPY), files, code)
 
     def _verify(self, data: bytes, files: Mapping[str, bytes], code: str) -> None:
