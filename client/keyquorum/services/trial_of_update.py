@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from keyquorum.services.record import ServiceRecord
@@ -25,7 +25,7 @@ _WITHOUT_TRIAL: Final = "To replace the service without a trial, add --revoke-no
 async def wait_until_started(
     stored: Callable[[], Awaitable[Sequence[ServiceRecord]]],
     new: ServiceRecord,
-    earlier_ids: Collection[str],
+    earlier: Sequence[ServiceRecord],
     *,
     min_ready: float,
     timeout: float,
@@ -35,8 +35,10 @@ async def wait_until_started(
     ``stored`` lists the owner's services. Raises :class:`StateError` (``JOB_FAILED``) if the version has failed, and
     :class:`UnavailableError`: ``UNSUPPORTED`` if no agent can try it, and ``TIMEOUT`` if it has not started in time."""
     began, ready_since, pause = time.monotonic(), None, _LOOK_SECONDS
+    earlier_ids, versions = {version.id for version in earlier}, earlier
     while True:
-        versions = await stored()
+        if new.expected or new.running or any(version.running for version in versions):
+            versions = await stored()
         new, now = next((version for version in versions if version.id == new.id), new), time.monotonic()
         if why := new.stopped or new.problem:
             raise StateError(
