@@ -7,6 +7,7 @@
     python scripts/make_release_data.py 9fa55e6 tests/data/release_2
     python scripts/make_release_data.py eb8594e tests/data/release_3
     python scripts/make_release_data.py c2e0a057 tests/data/release_4
+    python scripts/make_release_data.py 61fd0ffc tests/data/release_5
 
 The script gets the release's source from git and runs itself again with it, in the current virtual environment. It
 starts a local cluster, uses it like owners and operators, and stops it with work unfinished. All files are in one
@@ -14,6 +15,9 @@ archive, and the README next to it describes them. Keys are random, so that each
 
 Key files use the passphrase below with the fastest Argon2id settings. TLS certificates are valid from 2020 for a
 hundred years, because TLS always uses the machine's clock, not that of a test.
+
+From release 0.5 on, the cluster is that of ``tests/support/life``, which has one of everything. It has its own
+passphrase, and moves the clock of TLS too.
 """
 
 from __future__ import annotations
@@ -84,8 +88,26 @@ def run_release(commit: str, out: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="keyquorum-release-") as folder:
         path = releases.python_path(releases.extract(commit, Path(folder)))
         out.mkdir(parents=True, exist_ok=True)
-        command = [sys.executable, str(Path(__file__).resolve()), "--write", commit, str(out.absolute())]
-        subprocess.run(command, env={**os.environ, "PYTHONPATH": path}, cwd=folder, check=True)
+        if commit in (releases.FIRST, releases.SECOND, releases.THIRD, releases.FOURTH):
+            command = [sys.executable, str(Path(__file__).resolve()), "--write", commit, str(out.absolute())]
+            subprocess.run(command, env={**os.environ, "PYTHONPATH": path}, cwd=folder, check=True)
+        else:
+            write_life(path, Path(folder, "life"), out)
+
+
+def write_life(python_path: str, root: Path, out: Path) -> None:
+    from tests.support.life import live
+
+    live(root, "fill", "back_up_the_coordinator", python_path=python_path)
+    for leftover in (*root.glob("[0-9]*.*"), root / "main" / "early.backup"):
+        leftover.unlink()
+    pack(root, out)
+
+
+def pack(root: Path, out: Path) -> None:
+    with tarfile.open(out / "data.tar.xz", "w:xz", preset=6) as archive:
+        for path in sorted(root.iterdir()):
+            archive.add(path, path.name)
 
 
 # -- with the release's code -------------------------------------------------------------------------------------------
@@ -136,9 +158,7 @@ def write(commit: str, out: Path) -> None:
         facts = writers[commit](root)
         facts |= {"commit": commit, "written_at": int(time.time()), "passphrase": PASSPHRASE}
         (root / "facts.json").write_text(json.dumps(facts, indent=1, sort_keys=True) + "\n")
-        with tarfile.open(out / "data.tar.xz", "w:xz", preset=6) as archive:
-            for path in sorted(root.iterdir()):
-                archive.add(path, path.name)
+        pack(root, out)
 
 
 def lay_out(folder: Path):

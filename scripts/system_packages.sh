@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.."
 missing=()
 # Arguments are more pairs of PROGRAM:PACKAGE.
 for pair in "$@" bwrap:bubblewrap swtpm:swtpm swtpm_setup:swtpm-tools tpm2_quote:tpm2-tools softhsm2-util:softhsm2 \
-    ip:iproute2 wireguard-go:wireguard-go mpirun.openmpi:openmpi-bin eatmydata:eatmydata; do
+    ip:iproute2 wireguard-go:wireguard-go mpirun.openmpi:openmpi-bin eatmydata:eatmydata age:age; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing+=("${pair##*:}")
 done
 /usr/bin/python3 -c "import mpi4py, numpy" >/dev/null 2>&1 || missing+=(python3-mpi4py python3-numpy)

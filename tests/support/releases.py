@@ -9,7 +9,7 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-__all__ = ["FIRST", "FOURTH", "SECOND", "THIRD", "extract", "python_path", "unpack"]
+__all__ = ["FIFTH", "FIRST", "FOURTH", "SECOND", "THIRD", "extract", "python_path", "unpack"]
 
 FIRST = "6fa53a4"
 """The commit of the first release."""
@@ -19,6 +19,8 @@ THIRD = "eb8594e"
 """The commit of release 0.3."""
 FOURTH = "c2e0a057"
 """The commit of release 0.4."""
+FIFTH = "61fd0ffc"
+"""The commit of release 0.5."""
 _ROOT = Path(__file__).resolve().parents[2]
 _MEMBERS = (
     "core",

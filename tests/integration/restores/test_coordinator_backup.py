@@ -6,12 +6,13 @@ import io
 import json
 import os
 import subprocess
+import time
 from contextlib import closing
 from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from sqlalchemy import MetaData, insert, select
+from sqlalchemy import MetaData, delete, insert, select
 from typer.testing import CliRunner
 
 from keyquorum_coordinator import migrations
@@ -20,11 +21,13 @@ from keyquorum_coordinator.backup import databases, folder
 from keyquorum_coordinator.backup.create import create_backup, last_backup
 from keyquorum_coordinator.backup.file import MAGIC, parse_entry
 from keyquorum_coordinator.backup.restore import Places, restore_backup
+from keyquorum_coordinator.backup.verify import verify_backup
 from keyquorum_coordinator.backup.withdrawals import REFUSED, read_withdrawals
 from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.signing_key import encode_log_key
+from keyquorum_coordinator.storage.database import EventRow
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.generations import generation_of
 from keyquorum_coordinator.storage.objects import open_objects
@@ -123,6 +126,21 @@ def test_the_installed_command_backs_up_every_table_and_names_foreign_ones(saved
         assert [table.name for table in schema.sorted_tables if not restored.execute(select(table)).all()] == []
     engine.dispose()
     assert "data_sets" in schema.tables
+
+
+async def test_a_rehearsal_finds_rows_that_the_store_has_and_the_backup_lacks(running, owner, alice, worker, tmp_path):
+    job = await run_job(owner, alice)
+    await finish(worker, job)
+    config, now = running.config, int(time.time())
+
+    def problems(name):
+        create_backup(config, tmp_path / name, PASSPHRASE, 1000)
+        with (tmp_path / name).open("rb") as source:
+            return verify_backup(source, PASSPHRASE, str(config.directory), now=now, reads_ciphertext=True).problems
+
+    assert problems("whole") == []
+    await running.server.database.write(lambda session: session.execute(delete(EventRow)))
+    assert problems("damaged") == [f"job {job}: the store has it, but the backup lacks its rows in events"]
 
 
 def test_neither_the_backup_nor_the_store_shows_a_key(saved):

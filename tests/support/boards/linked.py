@@ -119,14 +119,17 @@ class LinkedCluster:
 
     # -- commands
 
+    def environment_of(self, party):
+        inherited = {name: os.environ[name] for name in ("PYTHONPATH", "LD_PRELOAD") if name in os.environ}
+        own = {"HOME": str(self.home(party)), "PATH": f"{_PROGRAMS}:{os.defpath}", "COLUMNS": "200", "LANG": "C.UTF-8"}
+        return own | {"KEYQUORUM_PASSPHRASE": PASSPHRASE, **inherited, **self.environment}
+
     def start(self, party, line, typed="", terminal=False):
         """Starts a command in the party's home. It reads ``typed``, from a ``terminal`` or from a file."""
         home = self.home(party)
         line = re.sub(r"\bDIR\b", str(home / party), line).replace("~/", f"{home}/")
         program, *arguments = shlex.split(line)
-        inherited = {name: os.environ[name] for name in ("PYTHONPATH", "LD_PRELOAD") if name in os.environ}
-        environment = {"HOME": str(home), "PATH": f"{_PROGRAMS}:{os.defpath}", "COLUMNS": "200", "LANG": "C.UTF-8"}
-        environment |= {"KEYQUORUM_PASSPHRASE": PASSPHRASE, **inherited, **self.environment}
+        environment = self.environment_of(party)
         spawn = subprocess.Popen if self.environment.keys() & {"PYTHONPATH", "LD_PRELOAD"} else forked.Popen
         log = self.root / f"{len(self._commands):03}-{party}.log"
         keyboard = log.with_suffix(".typed")

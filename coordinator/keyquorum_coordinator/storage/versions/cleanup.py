@@ -36,7 +36,7 @@ _REPLACED: Final = ("folders/", "stocks/")
 """The folders whose objects are overwritten with other content."""
 _DISPOSABLE: Final = ("headers/", _HEALTH)
 """The folders in which no deleted object is ever needed again."""
-_FOLDERS: Final = ("records/", "data/", "jobs/", "requests/", *_REPLACED, *_DISPOSABLE)
+FOLDERS: Final = ("records/", "data/", "jobs/", "requests/", *_REPLACED, *_DISPOSABLE)
 _MAX_REMEMBERED: Final = 100_000
 _BATCHES_IN_A_CALL: Final = 4
 """A caller waits for at most this many batches of deletions. The next sweep does the rest."""
@@ -205,7 +205,7 @@ class Cleanup:
 
     def _histories(self) -> Iterator[tuple[str, list[ObjectVersion]]]:
         """Each path in the coordinator's folders, with its versions."""
-        for folder in _FOLDERS:
+        for folder in FOLDERS:
             for path, grouped in groupby(self._bucket.listed(folder), attrgetter("path")):
                 if self._is_closed:
                     raise InterruptedError("the coordinator is stopping")
