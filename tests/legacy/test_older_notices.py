@@ -70,12 +70,17 @@ def test_the_schedule_erases_an_older_epoch_that_no_one_needs(tmp_path):
         assert after_the_schedule(committee) == {"destroyed"}
 
 
+@pytest.fixture
+def without_retention(monkeypatch):
+    monkeypatch.setattr("tests.support.bed.cluster.KEY_POLICY", KeyPolicy(retain_seconds=0))
+
+
+@pytest.mark.usefixtures("without_retention")
 async def test_the_coordinator_leaves_such_an_epoch_to_the_operators(scene, monkeypatch):
-    await scene.generate("brief", policy=KeyPolicy(retain_seconds=0))
-    await scene.run(await scene.plan(CeremonyKind.ROTATE, "brief"))
+    await scene.run(await scene.plan(CeremonyKind.ROTATE))
     server = scene.running.server
     tending, roster = server.tending, server.fanout.roster
-    retired = replace(await server.ceremonies.key("brief", 1), retired_at=1)
+    retired = replace(await server.ceremonies.key("key-1", 1), retired_at=1)
     monkeypatch.setattr(tending, "_order", AsyncMock())
     await tending._retire(retired)
     assert tending._order.await_count == 1

@@ -14,7 +14,7 @@ async def _build(folder, owners, policy, upgrade=False):
     async with open_scene(committee, folder / "coordinator") as scene:
         await scene.generate(policy=policy)
         async with connect(scene) as client:  # an upgrade keeps only the policies that nodes have used
-            (await client.data_key("key-1", **ABOUT)).close()
+            (await client.data_key("key-1", epoch=1, **ABOUT)).close()  # with an epoch, it registers nothing
         if upgrade:
             await next_roster(scene, oldest_release=RELEASE)
     return committee
