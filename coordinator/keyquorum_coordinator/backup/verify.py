@@ -117,7 +117,7 @@ class _StoreCheck:
     def _check_all(self, restore_id: str, session: Session) -> None:
         restore_id_in(restore_id, session)
         omitted = dict.fromkeys(forget_omitted(session))  # as the first start does
-        changed = set(session.execute(select(RecordRow.kind, RecordRow.id).filter_by(number=0)).tuples())
+        changed = set(session.execute(select(RecordRow.kind, RecordRow.id).filter_by(number=0)))
         newest = select(RecordRow.kind, RecordRow.id, func.max(RecordRow.number)).group_by(RecordRow.kind, RecordRow.id)
         in_backup = {
             Thing(durable_objects.KINDS[kind], own_id): number for kind, own_id, number in session.execute(newest)
