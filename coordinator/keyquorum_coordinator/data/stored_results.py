@@ -13,10 +13,17 @@ from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.states import JobState
-from keyquorum_coordinator.storage.database import ClockRow, JobRow, KeyRow
+from keyquorum_coordinator.storage.database import ArtifactRow, ClockRow, JobRow, KeyRow
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
 
+_HAS_CHECKPOINT: Final = (
+    select(ArtifactRow.kind)
+    .where(ArtifactRow.job_id == JobRow.job_id, ArtifactRow.kind.in_(CHECKPOINT_KINDS), ArtifactRow.complete)
+    .exists()
+)
+"""A job can have one without any attempt: it was resumed from another job, or its worker was drained."""
 _DEPENDS: Final = JobRow.deleted.is_(None) & (
-    JobRow.state.not_in((JobState.CANCELLED, JobState.EXPIRED)) | (JobRow.attempts > 0)
+    JobRow.state.not_in((JobState.CANCELLED, JobState.EXPIRED)) | (JobRow.attempts > 0) | _HAS_CHECKPOINT
 )
 
 
