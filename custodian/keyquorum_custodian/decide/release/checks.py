@@ -19,7 +19,7 @@ import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final
+from typing import Final, TypeGuard
 
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.registers import registers_of
@@ -228,9 +228,17 @@ class Checks:
         views.require(lambda view: case.revocations.require_asker(**asker, roster=view.roster.digest))
 
     def _check_window(self, case: _Case) -> None:
-        """The manifest is valid now, by this custodian's clock."""
+        """The manifest is valid now, by this custodian's clock.
+
+        An owner needs the key of its expired job for the stored result. It then signs a current request for that key,
+        which the check of the recipient verifies.
+        """
+        signed = case.verified.manifest
+        for_owner = not case.request.evidence
+        if for_owner and _needs_job_request(signed) and signed.delegate is None and case.now >= signed.not_after:
+            return
         # Anyone who has seen a manifest could send it again years later.
-        manifest.check_window(case.verified.manifest, case.now, for_owner=not case.request.evidence)
+        manifest.check_window(signed, case.now, for_owner=for_owner)
 
     def _check_key(self, case: _Case) -> None:
         """This custodian serves the epoch, which is active or retired. Canary keys are only for owners of drills, and
@@ -331,7 +339,7 @@ class Checks:
             case.appraisal = appraisal
             case.recipient = appraisal.hpke_key
             digest = hashlib.sha256(case.recipient).hexdigest()
-        elif isinstance(signed, Manifest) and signed.options.version > 1:
+        elif _needs_job_request(signed):
             case.recipient = open_job_request(case.request.presentation, signed, case.verified.job_id, case.now)
             digest = hashlib.sha256(case.recipient).hexdigest()
         else:
@@ -472,6 +480,11 @@ class Checks:
         for grant in limited:
             # In forks of the ledger, a coordinator could spend the last run many times.
             self.runs.require_committed(grant, *run)
+
+
+def _needs_job_request(signed: Manifest | KeyRequest) -> TypeGuard[Manifest]:
+    """Whether this job's key goes to its signer only with a current request that names a one-time key."""
+    return isinstance(signed, Manifest) and signed.options.version > 1
 
 
 def require_kind_of_key(control: NameControl, owner: str, epoch: Epoch) -> None:
