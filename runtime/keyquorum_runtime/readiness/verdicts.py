@@ -218,7 +218,7 @@ def epochs_to_confirm(certificates: Iterable[tuple[int, str]]) -> tuple[str, ...
     """The certificates that a status asks about, from the creation time and the digest of each epoch's.
 
     The ledger is committed in order, so in a large cluster the newest certificates stand for the others."""
-    return tuple(digest for _, digest in sorted(certificates)[-_MAX_CONFIRMED:])
+    return tuple(sorted({digest for _, digest in sorted(certificates)[-_MAX_CONFIRMED:]}))  # as a question lists them
 
 
 @dataclass(frozen=True, slots=True)
