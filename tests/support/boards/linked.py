@@ -62,7 +62,7 @@ class Command:
                 return found[found.re.groups]
             assert not has_ended, f"`{self.line}` ended without {pattern!r}:\n{self.output[-3000:]}"
             assert time.monotonic() < deadline, f"`{self.line}` did not show {pattern!r}:\n{self.output[-3000:]}"
-            time.sleep(0.1)
+            time.sleep(0.05)
 
     def finish(self, status=0):
         """Waits for the end, and returns the output. With None for ``status``, the command may fail."""
@@ -83,6 +83,9 @@ class Command:
 
 class LinkedCluster:
     """``host`` is the loopback address of all nodes. ``environment`` is added to that of each later command."""
+
+    pause = 2
+    """The seconds between the attempts of :meth:`until`."""
 
     def __init__(self, root, host=""):
         self.root = root
@@ -163,7 +166,7 @@ class LinkedCluster:
             if re.search(pattern, output) if pattern else command.process.returncode == 0:
                 return output
             assert time.monotonic() < deadline, f"`{line}` still prints:\n{output[-3000:]}"
-            time.sleep(2)
+            time.sleep(self.pause)
 
     # -- nodes
 

@@ -36,6 +36,11 @@ def kinds_of_change():
     return kinds | owners.KINDS.keys() | bulletins.KINDS.keys()
 
 
+def has_written_all_records(root):
+    with closing(sqlite3.connect(root / COORDINATOR / COORDINATOR / "coordinator.db")) as database:
+        return not database.execute("SELECT 1 FROM records WHERE NOT settled").fetchone()
+
+
 def require_filled(root):
     folder = root / COORDINATOR / COORDINATOR
     with closing(sqlite3.connect(folder / "coordinator.db")) as database:

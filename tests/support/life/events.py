@@ -2,7 +2,7 @@
 
 import shutil
 
-from tests.support.boards.linked import COORDINATOR, CUSTODIANS, WORKER
+from tests.support.boards.linked import COORDINATOR, CUSTODIANS
 from tests.support.life import things
 
 _BACKUP = "main.backup"
@@ -85,7 +85,6 @@ def rotate_and_let_a_year_pass(site):
         if days > 30:
             site.renew_certificates()
             site.apply()
-            site.serve_worker(WORKER)
             things.renew_all(site)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from unittest import mock
 
 from tests.support.boards.linked import COORDINATOR, CUSTODIANS, LINK, PASSPHRASE, WORDS, WORKER, LinkedCluster
-from tests.support.cluster import make_quick_to_open
+from tests.support.cluster import eventually, make_quick_to_open
 
 DAY = 86400
 OWNERS = ("alice", "bob", "carol", "mallory")
@@ -27,6 +27,8 @@ CLASSIFICATIONS = {
 
 class Site(LinkedCluster):
     """``facts`` is what the owners have noted. It is stored with the cluster."""
+
+    pause = 0.5
 
     def __init__(self, root, scratch):
         root.mkdir(exist_ok=True)
@@ -93,7 +95,11 @@ class Site(LinkedCluster):
         """Owners and workers renew their own certificates when they are in use."""
         for person in ("olga", *OWNERS):
             self.run(person, "keyquorum key list", status=None)
+        files = [self.folder(name) / f"{name}-cert.pem" for name in (WORKER, REVOKED_WORKER)]
+        before = {file.read_bytes() for file in files}
+        self.serve_worker()
         self.serve_worker(REVOKED_WORKER)
+        eventually(lambda: before.isdisjoint(file.read_bytes() for file in files), "the workers renew", 90)
         self.stop(REVOKED_WORKER)
 
     def kill(self, *nodes):

@@ -20,6 +20,7 @@ from keyquorum import Reason
 from tests.support.boards.linked import COORDINATOR, CUSTODIANS, LABELS, PASSPHRASE, WORKER
 from tests.support.cluster import eventually
 from tests.support.fakes.fake_issuer import SUBJECT, Issuer
+from tests.support.life.census import has_written_all_records
 from tests.support.life.site import DAY, REVOKED_WORKER
 from tests.support.software import write
 
@@ -214,10 +215,11 @@ class GatewayCiphertext(Thing):
 class AgeFile(Thing):
     def make(self):
         recipient = self.site.start("alice", f"keyquorum age recipient {LABELS}").hear(_WORD)
-        (self.home / "identity.txt").write_text(self.site.start("alice", "keyquorum age identity").hear(_WORD))
         self._age("-r", recipient, "-o", "cohort.age", "cohort.csv")
 
     def use(self, _):
+        # The identity names the profile's path, which differs in each copy of the cluster.
+        (self.home / "identity.txt").write_text(self.site.start("alice", "keyquorum age identity").hear(_WORD))
         expect(self._age("-d", "-i", "identity.txt", "cohort.age"), COHORT)
 
     def _age(self, *arguments):
@@ -521,8 +523,9 @@ class OperatorsLists(Thing):
             self.site.run("olga", f"keyquorum sign --add {kind}.json")
 
     def use(self, _):
-        pattern = "(?ms)" + "".join(rf"(?=.*^{kind} +version 1)" for kind in self._KINDS)
-        self.site.until(CUSTODIANS[-1], "keyquorum-custodian documents --dir DIR", pattern + ".")
+        in_force = r"(?s)export-list +version 1,.*sanctions-list +version 1,"
+        self.site.until(CUSTODIANS[-1], "keyquorum-custodian documents --dir DIR", in_force)
+        assert "collateral-signer, version 1" in self.site.run("olga", "keyquorum sign --all")
 
 
 # -- what must stay refused
@@ -635,6 +638,7 @@ def fill(site):
     is_release_5 = keyquorum.__version__.startswith("0.5.")
     names = [name for name in THINGS if not (is_release_5 and name in _SINCE_RELEASE_6)]
     _each(site, names, lambda thing, noted: thing.make())
+    eventually(lambda: has_written_all_records(site.root), "the store has the checkpoint's record")
 
 
 def use_all(site):
@@ -644,6 +648,7 @@ def use_all(site):
         site.serve_worker()
     _each(site, site.facts["things"], lambda thing, noted: thing.use(noted) or noted)
     site.require_healthy()
+    site.until(COORDINATOR, "keyquorum-coordinator status --dir DIR", "everything can be released")
 
 
 def renew_all(site):

@@ -18,6 +18,7 @@ from keyquorum_coordinator.jobs.stored.uploads import (
     UploadPart,
     WriteRight,
     begin_generation,
+    mark_complete,
     object_path,
     state_of,
 )
@@ -123,7 +124,7 @@ async def _finish(
         row = _open_row(session, job, kind, generation, right)
         if row.committed != request.size:
             raise RefusedError(Reason.DIGEST, f"the stored {kind} of job {job} has another size", actual=row.committed)
-        row.complete, row.sha256 = True, request.sha256
+        mark_complete(session, row, request.sha256)
         return state_of(session, job, kind)
 
     return await store.database.write(work)

@@ -101,7 +101,7 @@ def move(
     check_move(row.job_id, JobState(row.state), to)
     if to is JobState.READY and row.state in HELD:
         ranks.clear(session, row.job_id)
-    elif to is JobState.READY or to in FINAL:  # an attempt that is lost with the database is repeated
+    if to is JobState.READY or to in FINAL:  # an attempt that is lost with the database is repeated
         durable_objects.changed(session, durable_objects.JOB, row.job_id)
     row.state = to
     row.updated_at = now

@@ -18,8 +18,11 @@ from sqlalchemy import ColumnElement, and_, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database
+from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
+from keyquorum_core.job.ranks import CHECKPOINT_PARTS
 
 CHUNK: Final = 1 << 20
 """Most bytes in one message, for uploads and downloads."""
@@ -193,8 +196,7 @@ class Upload:
         def work(session: Session) -> ArtifactState:
             self._right.check(session)
             row = self._own(session)
-            row.complete = True
-            row.sha256 = sha256
+            mark_complete(session, row, sha256)
             row.updated_at = self._store.now()
             return state_of(session, self.job_id, self.kind)
 
@@ -363,6 +365,15 @@ def parts_of(session: Session, job_id: str, kind: str) -> tuple[str, list[Upload
     query = select(ArtifactPartRow).where(_recorded(job_id, kind)).order_by(ArtifactPartRow.number)
     parts = [UploadPart(part.number, part.offset, part.size, part.prefix_sha256) for part in session.scalars(query)]
     return (row.generation if row else "", parts)
+
+
+def mark_complete(session: Session, row: ArtifactRow, sha256: bytes) -> None:
+    """A checkpoint gets into the job's record, so that it outlasts the database. Other artifacts get there with the
+    job's next state."""
+    row.complete = True
+    row.sha256 = sha256
+    if row.kind in CHECKPOINT_KINDS or row.kind in CHECKPOINT_PARTS:
+        durable_objects.changed(session, durable_objects.JOB, row.job_id)
 
 
 def state_of(session: Session, job_id: str, kind: str) -> ArtifactState:
