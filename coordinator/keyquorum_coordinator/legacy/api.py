@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from keyquorum_coordinator.admin.status.cluster_status import StatusReporter
+from collections.abc import Mapping
+
+from keyquorum_coordinator.admin.status.cluster_status import ClusterOutlook, StatusReporter
 from keyquorum_coordinator.admin.status.dry_runs import DryRunClient
 from keyquorum_coordinator.api.requests.jobs import JobRequests
+from keyquorum_core.changes.real_epochs import UnverifiedEpoch
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_runtime.readiness.calendar import CalendarEntry
-from keyquorum_runtime.readiness.verdicts import Prospect, ReadinessContext
+from keyquorum_runtime.readiness.verdicts import ReadinessContext
 
 
 class OlderJobRequests(JobRequests):
@@ -24,7 +27,11 @@ class OlderJobRequests(JobRequests):
 
 class OlderStatusReporter(StatusReporter):
     async def _judged(
-        self, asker: DryRunClient, given: ReadinessContext, witnesses: list[str], calendar: list[CalendarEntry]
-    ) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
+        self,
+        asker: DryRunClient,
+        given: ReadinessContext,
+        entered: Mapping[UnverifiedEpoch, int],
+        calendar: list[CalendarEntry],
+    ) -> ClusterOutlook:
         """Custodians state no verdicts, so there are no prospects."""
-        return (), calendar
+        return ClusterOutlook((), calendar, ())

@@ -49,9 +49,9 @@ def test_the_signed_bytes_of_a_receipt_are_pinned():
     assert hashlib.sha256(protocol.receipts_message(digest)).hexdigest() == PINNED_RECEIPT
 
 
-def asked_by_owner(committee, envelope, recipient):
+def asked_by_owner(committee, envelope, recipient, now=START):
     job = peek_request(envelope)
-    request = job_request(job.document, job.binding().job_id, recipient.public, START).sign(committee.owner.identity)
+    request = job_request(job.document, job.binding().job_id, recipient.public, now).sign(committee.owner.identity)
     asked = committee.owner_request(envelope, recipient_sha256=hashlib.sha256(recipient.public).hexdigest())
     return replace(asked, presentation=request)
 
@@ -67,6 +67,20 @@ def test_the_key_file_opens_no_recorded_share(committee):
     as_before = committee.owner_request(envelope)
     refused(node, as_before, "recipient", Reason.RECIPIENT)
     refused(node, replace(as_before, presentation=request.presentation), "recipient", Reason.RECIPIENT)
+
+
+def test_only_a_current_request_of_the_owner_gets_the_key_of_an_expired_job(committee):
+    node, one_time = committee.nodes["ch-1"], RecipientKey.generate()
+    window = {"issued_at": START - 7200, "not_before": START - 7200, "not_after": START}
+    envelope = signed(committee, options=JobOptions(version=2), **window)
+    request = asked_by_owner(committee, envelope, one_time)
+    answer, leaf_hash = node.gate.release(request), ReleaseEntry.parse(request.leaf).hash()
+    assert open_share(answer, one_time, leaf_hash, committee.quorum).contributions
+
+    refused(node, asked_by_owner(committee, envelope, one_time, START - 7200), "recipient", Reason.EXPIRED)
+    refused(node, committee.owner_request(envelope), "recipient", Reason.RECIPIENT)
+    evidence = committee.evidence(RecipientKey.generate(), Identity.generate())
+    refused(node, committee.worker_request(evidence, envelope), "window", Reason.EXPIRED)
 
 
 def test_a_request_for_a_jobs_key_gives_no_key_by_itself(committee):
