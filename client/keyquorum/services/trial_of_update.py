@@ -19,7 +19,7 @@ from keyquorum_core.times import duration
 _LOG = logging.getLogger("keyquorum")
 _LOOK_SECONDS: Final = 0.5
 _LONGEST_PAUSE: Final = 3.0
-_WITHOUT_TRIAL: Final = "To replace the service without a trial, add --revoke-now."
+_WITHOUT_TRIAL: Final = "To replace the service without a trial, run `keyquorum service update DIR --revoke-now`."
 
 
 async def wait_until_started(

@@ -49,6 +49,8 @@ class JobRun:
     seconds: float
     is_cut_off: bool = False
     """Whether a signal has ended the program, so that it may have been in the middle of writing a file."""
+    has_succeeded: bool = False
+    """Whether the program has exited with status 0, which it can also do in its grace period."""
 
     def move_names_to_log(self) -> None:
         """The reason is public, and that of a failed start names the program."""
@@ -225,8 +227,10 @@ def _terminate(supervisors: Iterable[int], already: set[int]) -> set[int]:
     A program stops its own helpers. PyTorch would fail in the middle of a checkpoint if its data loaders ended."""
     processes = {pid for supervisor in supervisors for pid in children_of(supervisor)}
     for pid in processes - already:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.kill(pid, signal.SIGTERM)
+        with contextlib.suppress(ProcessLookupError, FileNotFoundError, PermissionError):
+            # In `python train.py | tee log`, the program's next line would break its pipe before it has saved.
+            if Path(f"/proc/{pid}/comm").read_bytes() != b"tee\n":
+                os.kill(pid, signal.SIGTERM)
     return processes
 
 
@@ -262,11 +266,11 @@ def _conclude(output: _Output, events: _Events, watch: Watch, seconds: float, su
     is_cut_off = events.ended is None or events.ended < 0
     if watch.verdict is not None:
         outcome, reason = watch.verdict
-        return JobRun(outcome, -9, reason, log, events.layers, seconds, is_cut_off)
+        return JobRun(outcome, -9, reason, log, events.layers, seconds, is_cut_off, events.ended == 0)
     if events.ended is None:
         return JobRun("failed", -9, "the job's supervisor was killed", log, events.layers, seconds, is_cut_off)
     if events.ended == 0:
-        return JobRun("completed", 0, "", log, events.layers, seconds)
+        return JobRun("completed", 0, "", log, events.layers, seconds, has_succeeded=True)
     how = f"ended by signal {-events.ended}" if events.ended < 0 else f"ended with status {events.ended}"
     return JobRun("failed", events.ended, f"the job {how}", log, events.layers, seconds, is_cut_off)
 

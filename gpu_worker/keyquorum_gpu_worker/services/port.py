@@ -29,12 +29,15 @@ class CommandPort:
         self._reading = asyncio.Lock()
         self._next_reading: asyncio.Task[dict[str, int]] | None = None
 
-    async def wait_for_listener(self, *, without_limit: bool = False) -> None:
-        """Wait while the command starts. After a limit, callers should rather learn that it does not listen."""
+    async def wait_for_listener(self, seconds: float | None = None) -> bool:
+        """Wait while the command starts, and return whether it listens. By default, the wait ends when callers should
+        rather learn that it does not."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(None if without_limit else _START_SECONDS):
+            async with asyncio.timeout(seconds or _START_SECONDS):
                 while not await self._present_listeners():  # noqa: ASYNC110 - the kernel has no event for this
                     await asyncio.sleep(_LOOK_SECONDS)
+            return True
+        return False
 
     async def connect(self) -> socket.socket:
         """Raises ``UNAVAILABLE`` and ``SANDBOX``."""

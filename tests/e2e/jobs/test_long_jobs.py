@@ -136,6 +136,25 @@ os.kill(os.getpid(), 9)
         assert [path.read_text() for path in client.fetch_checkpoint(second, tmp_path / "out")] == ["whole"]
 
 
+def test_a_short_file_replaces_no_checkpoint_although_a_launcher_exits_with_a_status(running, job, tmp_path):
+    script = """
+folder = Path(os.environ["KEYQUORUM_CHECKPOINT"])
+if not any(folder.iterdir()):
+    (folder / "model-9.pt").write_bytes(bytes(100_000))
+    sys.exit(1)
+with (folder / "model-10.pt").open("wb") as file:
+    time.sleep(0.1)
+    file.write(bytes(19_000))
+sys.exit(1)
+"""
+    with running.connect() as client:
+        first = submit_script(client, job, script)
+        assert client.wait(first, timeout=60) == "failed"
+        second = submit_script(client, job, script, resume=first)
+        assert client.wait(second, timeout=60) == "failed"
+        assert [path.name for path in client.fetch_checkpoint(second, tmp_path / "out")] == ["model-9.pt"]
+
+
 def test_a_job_never_resumes_from_half_a_step(running, job):
     script = """
 step = Path(os.environ["KEYQUORUM_CHECKPOINT"], "checkpoint-10")

@@ -22,6 +22,8 @@ from examples.model_server.train import train
 from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError, RefusedError
 from keyquorum_gpu_worker.sandbox import namespaces
+from keyquorum_local.layout import program as script
+from tests.support import forked
 from tests.support.agents import Agent, describe, processes_with, push
 from tests.support.cluster import eventually, files_in
 from tests.support.software import wheel, write
@@ -238,6 +240,31 @@ def test_a_failed_update_says_why_and_leaves_the_service_running(running, client
         assert (len(made.running), states()) == (1, ["active", "revoked", "revoked", "revoked"])
         agent.line("repaired")
     client.service_revoke("steady")
+
+
+def test_an_update_whose_command_is_stopped_or_killed_leaves_no_service_down(running, client, tmp_path):
+    def version(name):
+        program = f"import time; print('serving {name}', flush=True); time.sleep(600)"
+        settings = 'entrypoint = "python main.py"\nlogs = true'
+        return describe(tmp_path / name, "abandoned", settings, files={"main.py": program})
+
+    def abandon(name, number):
+        own = ["--profile", running.layout.profile, "--passphrase-file", running.layout.owner_passphrase]
+        with forked.Popen([*script("keyquorum"), "service", "update", version(name), "--min-ready=9m", *own]) as update:
+            try:
+                agent.line(f"serving {name}")
+            finally:
+                update.send_signal(number)
+
+    client.service_create(version("first"), key=KEY, until="1h")
+    with Agent(running.layout, "exec", "alice/abandoned") as agent:
+        agent.line("serving first")
+        abandon("second", signal.SIGTERM)
+        eventually(lambda: agent.output.count("serving first") == 2, "the earlier version runs again", 60)
+        abandon("third", signal.SIGKILL)
+        client.service_update(version("fourth"), min_ready=0)
+        agent.line("serving fourth")
+    client.service_revoke("abandoned")
 
 
 def test_an_update_that_no_agent_can_try_replaces_nothing_unless_it_revokes_at_once(running, client, tmp_path):

@@ -97,5 +97,11 @@ def test_a_first_step_needs_no_pause_if_the_program_has_exited():
     assert not Folder().may_be_saved(step("checkpoint-1", TRAINER[:-1]), has_exited=True)
 
 
+def test_an_empty_file_of_a_first_step_is_a_marker_only_if_the_program_has_succeeded():
+    first = step("step_1", OTHER) | {"step_1/DONE": 0}
+    assert not TrainingSteps().are_complete(first, has_exited=True)
+    assert TrainingSteps().are_complete(first, has_exited=True, has_succeeded=True)
+
+
 def test_other_names_never_wait():
     assert Folder().may_be_saved({"checkpoint-5": 1, "trial_7/result": 1, "deep/state": 1})

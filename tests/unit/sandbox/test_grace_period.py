@@ -25,7 +25,7 @@ READY = 'os.write(1, b"ready;")'
 TOO_MUCH_MEMORY = "kept = [b'x' * (70 << 20)]"
 
 
-def run(handler, work=READY, *, seconds=60, revoked_after=None):
+def run(handler, work=READY, *, seconds=60, revoked_after=None, command=("python", "job.py")):
     """Cancels the job when it is ready. Its key is revoked when it has printed ``revoked_after``."""
     grace, revoked = Grace(lambda: seconds), threading.Event()
 
@@ -40,7 +40,6 @@ def run(handler, work=READY, *, seconds=60, revoked_after=None):
     with ScratchFolder(base, user) as folder:
         (folder.work / "job.py").write_text(PROGRAM.format(handler=handler, work=work))
         limits = Resources(cpus=1, memory_mib=64, gpus=0, wall_seconds=60, output_mib=4)
-        command = "python", "job.py"
         return run_job(command, folder, limits, user=user, cancelled=revoked, printed=printed, grace=grace)
 
 
@@ -54,6 +53,11 @@ def test_a_revocation_ends_the_grace_period_at_once():
     ended = run("pass", revoked_after=b"SIGTERM")
     assert (ended.outcome, ended.is_cut_off) == ("cancelled", True)
     assert ended.seconds < 30
+
+
+def test_a_program_whose_output_goes_through_tee_can_print_before_it_saves():
+    handler = 'time.sleep(0.5); os.write(1, b"saved;"); sys.exit()'
+    assert run(handler, command=("sh", "-c", "python job.py | tee log")).log == b"ready;SIGTERM;saved;"
 
 
 def test_helpers_of_a_program_get_sigterm_only_when_it_has_ended():

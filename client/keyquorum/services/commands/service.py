@@ -109,8 +109,10 @@ def update(
     switch. Otherwise the command fails, and the earlier version keeps running. The new version is encrypted under the
     key's newest epoch.
     """
+    from keyquorum.cli.ui.signals import ending_as_interrupt
+
     limits = {name: value for name, value in (("min_ready", min_ready), ("timeout", timeout)) if value is not None}
-    with output.client_of(profile, passphrase_file) as client, bars() as report:
+    with output.client_of(profile, passphrase_file) as client, bars() as report, ending_as_interrupt():
         made = client.service_update(folder, key=key, until=until, revoke_now=revoke_now, progress=report, **limits)
     output.emit(made.as_dict()) if as_json else _show(made)
 

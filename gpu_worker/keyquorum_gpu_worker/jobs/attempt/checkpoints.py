@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import io
+import re
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -32,6 +33,8 @@ _SHORTEST_PAUSE: Final = 10.0
 _LONGEST_PAUSE: Final = 900.0
 _PAUSE_FACTOR: Final = 100  # encrypting checkpoints takes about 1 % of one CPU
 _RESTLESS_TRIES: Final = 30
+_DIGITS: Final = re.compile(r"[0-9]+")
+_ONE_WRITE: Final = 4096  # complete files differ a little, and a small one is written at once
 _EMPTIED_SECONDS: Final = 900.0  # after this time, a file that has become empty is meant to be so
 _ADVICE: Final = {
     Reason.BUNDLE: "a file's name is not allowed, or the files exceed output_mib",
@@ -65,6 +68,19 @@ def not_saved(error: FilesChangedError | KeyquorumError | OSError) -> str:
 
 def _sizes(listing: Listing) -> dict[str, int]:
     return {path: stamp.size for path, stamp in listing.items()}
+
+
+def shorter_than_before(changed: Listing, saved: Listing) -> Listing:
+    """The files that are shorter than their earlier version, or than each file whose name differs only in numbers."""
+    smallest: dict[str, int] = {}
+    for path, stamp in saved.items():
+        series = _DIGITS.sub("", path)
+        smallest[series] = min(stamp.size, smallest.get(series, stamp.size))
+
+    def size_before(path: str) -> int:
+        return saved[path].size if path in saved else smallest.get(_DIGITS.sub("", path), 0)
+
+    return {path: stamp for path, stamp in changed.items() if stamp.size < size_before(path) - _ONE_WRITE}
 
 
 class Checkpoints:
@@ -145,7 +161,7 @@ class Checkpoints:
         ``files`` closes the result. If the folder cannot be saved, the job's log says why."""
         listing = None
         try:
-            listing = await asyncio.to_thread(self._last_listing, run.is_cut_off, time.time())
+            listing = await asyncio.to_thread(self._last_listing, run, time.time())
         except (FilesChangedError, KeyquorumError, OSError) as error:
             run.log += f"[keyquorum: {not_saved(error)}]\n".encode()
         if (agreed := await self._agree_on_last(listing)) is None:
@@ -159,12 +175,15 @@ class Checkpoints:
             return None
         return sealed and LastCheckpoint(self._free_kind(), sealed[1], self._stored_at + _LOOK_SECONDS)
 
-    def _last_listing(self, is_cut_off: bool, ended_at: float) -> Listing | None:
+    def _last_listing(self, run: JobRun, ended_at: float) -> Listing | None:
         """None if the program has emptied the folder."""
         listing = self._snapshots.listing()
         if listing != self._saved:
-            self._require_complete(listing, has_exited=not is_cut_off)
-        if is_cut_off and self._snapshots.was_being_written(self._changed(listing), ended_at):
+            self._require_complete(listing, has_exited=not run.is_cut_off, has_succeeded=run.has_succeeded)
+        changed = self._changed(listing)
+        # A launcher or a signal handler can exit with a status while a file is being written.
+        doubtful = changed if run.is_cut_off else shorter_than_before(changed, self._saved)
+        if self._snapshots.was_being_written(doubtful, ended_at):
             raise FilesChangedError
         return None if self._saved and not listing else listing
 
@@ -234,8 +253,8 @@ class Checkpoints:
     def _write(self, file: io.BufferedRandom, listing: Listing) -> Listing:
         return self._snapshots.seal(file, listing)
 
-    def _require_complete(self, listing: Listing, *, has_exited: bool = False) -> None:
-        if not self._steps.are_complete(_sizes(listing), has_exited=has_exited):
+    def _require_complete(self, listing: Listing, *, has_exited: bool = False, has_succeeded: bool = False) -> None:
+        if not self._steps.are_complete(_sizes(listing), has_exited=has_exited, has_succeeded=has_succeeded):
             raise _IncompleteStepError
         # A program that overwrites a file empties it first, and may then compute for long before it writes.
         emptied = [stamp for path, stamp in listing.items() if not stamp.size and self._had_content(path)]

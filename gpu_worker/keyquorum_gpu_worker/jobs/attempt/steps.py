@@ -62,10 +62,11 @@ class TrainingSteps:
         self._clock = clock
         self._newest: dict[str, _NewestStep] = {}
 
-    def are_complete(self, sizes: Mapping[str, int], *, has_exited: bool = False) -> bool:
+    def are_complete(self, sizes: Mapping[str, int], *, has_exited: bool = False, has_succeeded: bool = False) -> bool:
         """Whether the newest step of each series is complete. ``sizes`` has every file of the folder, by its path.
 
-        ``has_exited`` says that the program has ended by itself, so that there is no further write to wait for."""
+        ``has_exited`` says that the program has ended by itself, so that there is no further write to wait for.
+        ``has_succeeded`` says that its status was 0, so that an empty file of a first step is a marker."""
         all_series: dict[str, dict[int, _Files]] = defaultdict(lambda: defaultdict(dict))
         for path, size in sizes.items():
             if (step := _step_of(path)) is not None:
@@ -73,7 +74,10 @@ class TrainingSteps:
                 all_series[series][number][inner_path] = size
         # A program may delete a step before it writes the next, so a series is remembered while it has none.
         self._newest |= {series: self._observe(series, steps) for series, steps in all_series.items()}
-        return all(self._is_complete(self._newest[series], steps, has_exited) for series, steps in all_series.items())
+        return all(
+            self._is_complete(self._newest[series], steps, has_exited, has_succeeded)
+            for series, steps in all_series.items()
+        )
 
     def _observe(self, series: str, steps: Mapping[int, _Files]) -> _NewestStep:
         *earlier, number = sorted(steps)
@@ -89,13 +93,15 @@ class TrainingSteps:
             expected = last.extent
         return _NewestStep(number, extent, grew_at, expected)
 
-    def _is_complete(self, newest: _NewestStep, steps: Mapping[int, _Files], has_exited: bool) -> bool:
+    def _is_complete(
+        self, newest: _NewestStep, steps: Mapping[int, _Files], has_exited: bool, has_succeeded: bool
+    ) -> bool:
         files, extent, expected = steps[newest.number], newest.extent, newest.expected
         if any(_TRAINER_STATE in step for step in steps.values()):
             return files.get(_TRAINER_STATE, 0) > 0
         quiet_seconds = self._clock() - newest.grew_at
         # Other programs mark no end of a step, and the Trainer's first step looks like one of theirs.
-        if expected is None and (_TRAINER_ARGUMENTS in files or extent.empty_files):
+        if expected is None and (_TRAINER_ARGUMENTS in files or (extent.empty_files and not has_succeeded)):
             return quiet_seconds >= _LONG_SETTLE_SECONDS
         if expected is None:
             return has_exited or quiet_seconds >= _SETTLE_SECONDS
