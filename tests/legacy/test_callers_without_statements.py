@@ -4,6 +4,9 @@ import io
 import time
 from dataclasses import replace
 
+import pytest
+
+from keyquorum import KeyquorumError
 from keyquorum_gpu_worker.cluster.documents import open_documents
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import PASSPHRASE
@@ -52,9 +55,9 @@ async def test_the_reported_epochs_of_custodians_are_remembered_while_they_do_no
 
 async def test_a_data_key_is_used_with_a_warning_if_there_is_no_sealing_key(tmp_path, caplog):
     async with deceived(FakeCoordinator(older_world()), tmp_path) as client:
-        made = await client.encrypt("demo", io.BytesIO(b"kept"), tmp_path / "encrypted", classification="personal")
-        await client.decrypt(tmp_path / "encrypted", tmp_path / "decrypted")
-    assert made.sealed is None
+        with pytest.raises(KeyquorumError, match="was written, but is not registered"):  # it takes no notices either
+            await client.encrypt("demo", io.BytesIO(b"kept"), tmp_path / "encrypted", classification="personal")
+        assert (await client.decrypt(tmp_path / "encrypted", tmp_path / "decrypted")).sealed is None
     assert "so a data key is used" in caplog.text
     assert (tmp_path / "decrypted").read_bytes() == b"kept"
 

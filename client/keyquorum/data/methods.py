@@ -86,8 +86,8 @@ class DataMethods:
 
         ``key_check`` is the key check from an earlier call for the same key, which the new result must match. Without
         it, enough custodians must answer to confirm the key, or the call raises :class:`UnavailableError`
-        (``NO_QUORUM``). Once a key has been confirmed, the profile's ``state_dir`` records that, and any quorum is
-        enough.
+        (``NO_QUORUM``). Once a key has been confirmed, the profile's ``state_dir`` records that, and any quorum can
+        release it again.
 
         Without ``key_check``, the call also registers the key, so that it keeps its epoch until you give it up with
         :meth:`data_deregister` and :func:`keyquorum.derived_key_id`. A profile's first call for a key therefore needs a

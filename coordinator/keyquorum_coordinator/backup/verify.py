@@ -26,7 +26,7 @@ from keyquorum_coordinator.backup.create import files_outside
 from keyquorum_coordinator.backup.file import About
 from keyquorum_coordinator.backup.restore import Places, RestoredCoordinator, restore_backup, unreadable_store
 from keyquorum_coordinator.config import CoordinatorConfig, load_config, load_trust
-from keyquorum_coordinator.jobs.stored.states import UNFINISHED
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED, JobState
 from keyquorum_coordinator.jobs.stored.uploads import object_path
 from keyquorum_coordinator.ledger.restoring.newest_file import pending_restore_id
 from keyquorum_coordinator.ledger.setup import check_log_key, verify_log
@@ -41,6 +41,8 @@ from keyquorum_coordinator.storage.index.tables import RecordRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_core.job.live_artifacts import CHECKPOINT_KINDS
+from keyquorum_core.job.ranks import CHECKPOINT_PARTS
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.blocks.layout import BlockLayout, split_digests
 from keyquorum_runtime.blocks.records import MAX_RECORD, PREFIX, RecordName, StoreRecord
@@ -92,9 +94,9 @@ def _not_covered(restored: RestoredCoordinator, reads_ciphertext: bool) -> Itera
     yield "quarantines, drills, ceremonies, collateral and attestation evidence since the backup"
     if not restored.is_complete:
         yield "earlier collateral and attestation evidence too, if release 0.5 has made this backup. Make a new one"
-    yield "the code and logs of jobs, the code of grant requests, and reserves of key slots, which were not read"
+    yield "the inputs and logs of jobs and grant requests, checkpoints of unfinished jobs, and reserves of key slots"
     if not reads_ciphertext:
-        yield "the content of data sets and results, of which --quick checks only the sizes"
+        yield "the content of data sets, results and checkpoints, of which --quick checks only the sizes"
 
 
 class _StoreCheck:
@@ -174,10 +176,11 @@ class _StoreCheck:
             self._verified.counts["data_sets"] += 1
             self._check_data_set(DataSetHeader.open(rows["data_sets"][0]["header"]))
         for artifact in rows.get("artifacts", ()) if thing.kind is durable_objects.JOB else ():
-            if artifact["kind"] == "result" and artifact["complete"]:
-                self._verified.counts["results"] += 1
-                parts = [part for part in rows.get("artifact_parts", ()) if part["kind"] == "result"]
-                self._check_result(thing.id, artifact["generation"], sorted(parts, key=lambda part: part["number"]))
+            kind = artifact["kind"]
+            if artifact["complete"] and _is_retained(kind, rows["jobs"][0]):
+                self._verified.counts["results"] += kind == "result"
+                parts = [part for part in rows.get("artifact_parts", ()) if part["kind"] == kind]
+                self._check_artifact(thing.id, artifact, sorted(parts, key=lambda part: part["number"]))
 
     def _check_data_set(self, header: DataSetHeader) -> None:
         about = header.description
@@ -195,11 +198,13 @@ class _StoreCheck:
             if sizes.get(layout.path(index, digest)) != layout.size(index):
                 verified_block(index, digest)
 
-    def _check_result(self, job_id: str, generation: str, parts: list[dict[str, Any]]) -> None:
+    def _check_artifact(self, job_id: str, artifact: dict[str, Any], parts: list[dict[str, Any]]) -> None:
         """A part that went directly to the store has no digest that the coordinator knows."""
-        sizes, prefix = self._objects.sizes(f"jobs/{job_id}/result"), hashlib.sha256()
+        kind = artifact["kind"]
+        what = "a part of its result" if kind == "result" else "a part of its checkpoint"
+        sizes, prefix = self._objects.sizes(f"jobs/{job_id}/{kind}"), hashlib.sha256()
         for part in parts:
-            path, what = object_path(job_id, "result", generation, part["number"]), "a part of its result"
+            path = object_path(job_id, kind, artifact["generation"], part["number"])
             if sizes.get(path) != part["size"]:
                 raise _damaged(what)
             if self._reads_ciphertext:
@@ -214,10 +219,17 @@ class _StoreCheck:
             raise _damaged(what) from None
 
 
+def _is_retained(kind: str, job: dict[str, Any]) -> bool:
+    """Whether this artifact stays as it is until its job is deleted."""
+    keeps_checkpoints = job["opening"] is not None and job["state"] not in (*UNFINISHED, JobState.COMPLETED)
+    return kind == "result" or (keeps_checkpoints and (kind in CHECKPOINT_KINDS or kind in CHECKPOINT_PARTS))
+
+
 def _require_restored(recorded: Tables, restored: Tables) -> None:
-    """A job that has not ended changes its rows without a new record, so only the job itself must be there."""
-    is_running = any(job["state"] in UNFINISHED for job in restored.get("jobs", ()))
-    if not is_running and (missing := sorted(recorded.keys() - restored.keys())):
+    """A job gets no new record when an attempt changes its rows, or when its unfinished uploads are deleted."""
+    if any(job["statement"] is None for job in restored.get("jobs", ())):
+        return
+    if missing := sorted(recorded.keys() - restored.keys() - {"artifact_parts"}):
         raise StateError(Reason.NOT_FOUND, f"the store has it, but the backup lacks its rows in {', '.join(missing)}")
 
 

@@ -27,7 +27,7 @@ from keyquorum_coordinator.cli import app
 from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_coordinator.ledger.signing_key import encode_log_key
-from keyquorum_coordinator.storage.database import EventRow
+from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, EventRow
 from keyquorum_coordinator.storage.engine import make_engine
 from keyquorum_coordinator.storage.index.generations import generation_of
 from keyquorum_coordinator.storage.objects import open_objects
@@ -39,7 +39,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.waiting import end_tasks
 from tests.support.restores.ledger import eventually
 from tests.support.restores.tables import RESULT, finish, lost
-from tests.support.scenes.coordinator import Running, make_folder, run_job
+from tests.support.scenes.coordinator import Running, Worker, claim, make_folder, run_job
 
 PASSPHRASE = "correct horse"
 
@@ -128,19 +128,42 @@ def test_the_installed_command_backs_up_every_table_and_names_foreign_ones(saved
     assert "data_sets" in schema.tables
 
 
+def rehearse(running, file):
+    """The problems that `backup verify` finds with a new backup."""
+    create_backup(running.config, file, PASSPHRASE, 1000)
+    store = str(running.config.directory)
+    with file.open("rb") as source:
+        return verify_backup(source, PASSPHRASE, store, now=int(time.time()), reads_ciphertext=True).problems
+
+
 async def test_a_rehearsal_finds_rows_that_the_store_has_and_the_backup_lacks(running, owner, alice, worker, tmp_path):
     job = await run_job(owner, alice)
     await finish(worker, job)
-    config, now = running.config, int(time.time())
-
-    def problems(name):
-        create_backup(config, tmp_path / name, PASSPHRASE, 1000)
-        with (tmp_path / name).open("rb") as source:
-            return verify_backup(source, PASSPHRASE, str(config.directory), now=now, reads_ciphertext=True).problems
-
-    assert problems("whole") == []
+    assert rehearse(running, tmp_path / "whole") == []
     await running.server.database.write(lambda session: session.execute(delete(EventRow)))
-    assert problems("damaged") == [f"job {job}: the store has it, but the backup lacks its rows in events"]
+    lacking = f"job {job}: the store has it, but the backup lacks its rows in events"
+    assert rehearse(running, tmp_path / "damaged") == [lacking]
+
+
+async def test_a_rehearsal_reads_a_cancelled_jobs_checkpoint_and_needs_no_swept_upload(
+    running, owner, alice, worker, tmp_path
+):
+    job = await run_job(owner, alice)
+    await claim(worker, job)
+    challenge = await worker.workers.GetChallenge(pb.GetChallengeRequest())
+    await worker.release(job, Worker().evidence(challenge.window_statements))
+    await worker.upload(job, "ckpt-a", b"a step")
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job, why="no"))
+    assert rehearse(running, tmp_path / "whole") == []
+    (part,) = running.config.path("artifacts").glob(f"jobs/{job}/ckpt-a/*/*")
+    part.write_bytes(b"a stop")
+    damaged = f"job {job}: a part of its checkpoint is missing or damaged in the store"
+    assert rehearse(running, tmp_path / "damaged") == [damaged]
+
+    part.write_bytes(b"a step")
+    for table in (ArtifactPartRow, ArtifactRow):  # the sweep of unfinished uploads writes no record either
+        await running.server.database.write(lambda session, table=table: session.execute(delete(table)))
+    assert rehearse(running, tmp_path / "swept") == []
 
 
 def test_neither_the_backup_nor_the_store_shows_a_key(saved):

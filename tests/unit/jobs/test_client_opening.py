@@ -279,7 +279,7 @@ async def test_a_wrong_passphrase_and_a_lost_key_are_clear_errors(
         with pytest.raises(UnavailableError) as lost:
             await client.jobs()
     assert lost.value.reason is Reason.NOT_FOUND
-    assert "backup" in lost.value.next_step
+    assert "keyquorum identity restore" in lost.value.next_step
 
 
 async def test_a_coordinator_that_is_not_there_is_told_within_seconds(world: World, tmp_path: Path) -> None:
