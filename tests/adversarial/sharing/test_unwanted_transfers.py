@@ -123,8 +123,9 @@ def test_an_heirs_push_takes_the_name_from_the_inherited_data_set(tmp_path):
 async def test_a_rewrap_by_name_does_not_move_a_data_set_that_had_the_name_earlier(scene):
     """The owner would believe that its data has left a stolen epoch, and the removed data would outlast an erasure."""
     earlier, present = scene.sealed(name="notes"), scene.sealed(name="notes", classification="public")
-    for each in (earlier, present):
-        await Store(session_of(scene, scene.hospital, each)).complete(each)
+    await Store(session_of(scene, scene.hospital, earlier)).complete(earlier)
+    with pytest.raises(RefusedError, match="shows no key"):  # the name is entered, and only the registration fails
+        await Store(session_of(scene, scene.hospital, present)).complete(present)
     with pytest.raises(RefusedError) as caught:
         await StorageMethods(session_of(scene, scene.hospital, earlier)).data_rewrap("notes")
     assert caught.value.reason is Reason.DIGEST

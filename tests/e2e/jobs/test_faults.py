@@ -148,4 +148,4 @@ def test_a_lost_owner_key_and_a_wrong_passphrase_are_clear_errors(running: Runni
     finally:
         moved.rename(key)
     assert caught.value.reason is Reason.NOT_FOUND
-    assert "backup" in caught.value.next_step
+    assert "keyquorum identity restore" in caught.value.next_step

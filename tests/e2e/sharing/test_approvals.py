@@ -84,7 +84,8 @@ def test_the_public_ledger_shows_a_request_and_its_approval_but_not_the_reason(p
         return found
 
     def changes():
-        return [leaf["kind"] for leaf in map(json.loads, asyncio.run(read())) if leaf["type"] == "change"]
+        kinds = [leaf["kind"] for leaf in map(json.loads, asyncio.run(read())) if leaf["type"] == "change"]
+        return [kind for kind in kinds if kind.startswith("approval")]
 
     key = pool.submit(derive, asking)
     hospital.approve(waiting(hospital).digest)

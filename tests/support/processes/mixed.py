@@ -124,7 +124,11 @@ class MixedCluster:
             self.ask_old("data", "encrypt", source, out, "--key", KEY, "--classification", "research")
             return out
         with self.connect() as client:
-            client.encrypt(KEY, source, out, classification="research")
+            try:
+                client.encrypt(KEY, source, out, classification="research")
+            except KeyquorumError as error:  # the nodes of the first release take no data notices
+                if not self.outdated or "was written, but is not registered" not in error.message:
+                    raise
         return out
 
     def decrypt(self, file: Path, *, old: bool = False) -> None:
