@@ -17,6 +17,15 @@ import pytest
 
 CI_TIERS = ("quick", "slow")
 PARTS = ("soak", "explore", "years", "guest", "images")
+# CI has 90 minutes, which all slow cases would exceed on two slow cores. `make soak` runs what these two leave out.
+SLOW_ONLY_IN_SOAK = re.compile(
+    r"tests/legacy/(?!test_release_1|test_later_releases)"
+    r"|tests/explore/test_(explore|older_revocations)\.py"
+    r"|tests/e2e/releases/test_(mixed_releases|upgrades_under_load)\.py"
+)
+"""The tests of nodes and protocols before release 0.5. Those of their stored data stay in CI."""
+SAMPLED_BY_DEFAULT = "tests/adversarial/"
+"""CI runs one case of each slow test here, unless the test has its own `sampled`."""
 EXPECTED_SKIPS = (
     # Each of these is one half of a pair: another test runs where this one cannot.
     "the liboqs C library is",
@@ -69,11 +78,17 @@ def _marked_tier(item):
     """A part's marker wins. Otherwise the marker that is closest to the test does."""
     names = [marker.name for marker in item.iter_markers()]
     parts = [name for name in names if name in PARTS]
-    return next(iter(parts + [name for name in names if name in CI_TIERS]), "quick")
+    tier = next(iter(parts + [name for name in names if name in CI_TIERS]), "quick")
+    return "soak" if tier == "slow" and SLOW_ONLY_IN_SOAK.match(item.nodeid) else tier
+
+
+def _sampled(item):
+    is_default = item.nodeid.startswith(SAMPLED_BY_DEFAULT) and _marked_tier(item) == "slow"
+    return item.get_closest_marker("sampled", pytest.mark.sampled(1).mark if is_default else None)
 
 
 def _part_with_all_cases(item):
-    sampled = item.get_closest_marker("sampled")
+    sampled = _sampled(item)
     return sampled and sampled.kwargs.get("part", "soak")
 
 
@@ -81,10 +96,10 @@ def tiers_of(items):
     tiers = {item: _marked_tier(item) for item in items}
     tests = defaultdict(list)
     for item in items:
-        if tiers[item] in CI_TIERS:
+        if tiers[item] in CI_TIERS and _sampled(item):
             tests[item.nodeid.partition("[")[0]].append(item)
     for cases in tests.values():
-        sampled = cases[0].get_closest_marker("sampled")
+        sampled = _sampled(cases[0])
         if sampled and sampled.args:
             left_out = set(cases).difference(evenly_spaced(cases, *sampled.args))
             tiers |= dict.fromkeys(left_out, _part_with_all_cases(cases[0]))
