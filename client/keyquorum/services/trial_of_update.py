@@ -43,7 +43,7 @@ async def wait_until_started(
         if why := new.stopped or new.problem:
             raise StateError(
                 Reason.JOB_FAILED,
-                f"the new version of service {new.name} has failed: {printable(why)}",
+                f"the new version of service {new.name} failed its trial: {printable(why)}",
                 next_step="Run `keyquorum service try DIR` to see its output. Then repeat the update.",
             )
         if new.state == "revoked":
