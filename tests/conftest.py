@@ -22,7 +22,7 @@ from hypothesis import HealthCheck, settings
 from keyquorum_runtime.listeners import ports
 from tests.support.processes.distribution import ByCluster
 
-pytest_plugins = ["pytester", "tests.tiers"]
+pytest_plugins = ["pytester", "tests.tiers", "tests.costs"]
 collect_ignore = ["interop", "platform"]  # they run only if they are named: make test-interop, make test-platform
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
