@@ -15,6 +15,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
 
+from keyquorum_custodian.legacy.protocol import protocol_of
+
 from keyquorum_core.backup import recovery_statement_checks
 from keyquorum_core.changes import rules
 from keyquorum_core.changes.state import InForce
@@ -27,7 +29,6 @@ from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.decide.documents import DocumentSource
 from keyquorum_custodian.keystore.restore_state import RestoreRecord, RestoreState
 from keyquorum_custodian.legacy.older_list import OlderList
-from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.trust import bulletins
 
 ALICE, OTHER, CLUSTER_ID, NOW = "a" * 64, "b" * 64, "c" * 64, 1_800_000_000

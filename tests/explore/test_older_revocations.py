@@ -7,12 +7,12 @@ grant. ``make explore`` has more losses, and all of these stories.
 from itertools import permutations
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum_core.changes import operators_lists
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.keystore.restore_state import RestoreState

@@ -5,6 +5,8 @@ import io
 import json
 from functools import cache
 
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.jobs.folders.attachments import packages
 from keyquorum.jobs.folders.attachments.pins import parse_pins
@@ -22,7 +24,6 @@ from keyquorum_core.datasets.listing import read_listing
 from keyquorum_core.datasets.parts import DataInput, DataSetParts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job.attachments import StoredPart, read_parts, write_parts
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_runtime.blocks.records import StoreRecord
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load

@@ -8,7 +8,7 @@ import pytest
 
 import keyquorum.aio
 from keyquorum.cli import run
-from keyquorum.data.commands.seal import offline
+from keyquorum.cli.commands.data.seal import offline
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import KeyquorumError, Reason

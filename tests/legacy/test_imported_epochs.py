@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum.admin.rosters import rekeying
-from keyquorum.admin.rosters.commands import rekey
+from keyquorum.cli.commands.rosters import rekey
 from keyquorum.cluster import keys as keyring
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy

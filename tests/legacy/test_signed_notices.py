@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
@@ -15,7 +16,6 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import data_notice as notices
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.signed_notices import sign_notice
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations

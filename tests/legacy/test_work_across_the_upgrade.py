@@ -3,12 +3,12 @@
 import time
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.changes.owners import ended
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.service import revocation_id
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.bed.cluster import connect, fails, next_roster

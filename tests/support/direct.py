@@ -6,12 +6,12 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+from keyquorum_coordinator.legacy.protocol import protocol_of
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.admin.ceremonies.driver import CeremonyProgress
 from keyquorum_coordinator.admin.ceremonies.manager import CeremonyManager
 from keyquorum_coordinator.custodians.latency import Latency
-from keyquorum_coordinator.legacy.protocol import protocol_of
 from keyquorum_coordinator.pacing import CEREMONIES, Pacer
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_custodian.server.calls.services import CeremoniesService

@@ -21,5 +21,4 @@
 - ``inheritance``: what the caller has inherited
 - ``team``: a team's identity and delegates
 - ``workloads``: acting for an owner without a stored secret
-- ``commands``: the commands for certificates and the key agent
 """

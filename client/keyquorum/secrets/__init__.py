@@ -11,5 +11,4 @@
 - ``vault_form``: ciphertexts in the form of Vault's transit engine
 - ``defaults``: the defaults of a cipher
 - ``age``: the file keys of age
-- ``commands``: the commands
 """

@@ -9,5 +9,4 @@
 - ``wheels``: checks its wheels before an update
 - ``public_file``: what a user without membership needs to verify a service
 - ``forwarding``: gives such a user a local port
-- ``commands``: the commands
 """

@@ -1,7 +1,6 @@
 """Lets owners share data and authority with other people.
 
 - ``approvals``: asks named people to approve releases, and gives approvals
-- ``commands``: the commands
 - ``grants``: lets jobs open data sets
 - ``reviews``: requests for grants, and the review of results
 - ``teams``: who may act for an owner

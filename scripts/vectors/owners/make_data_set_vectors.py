@@ -7,6 +7,8 @@ import io
 import json
 from dataclasses import replace
 
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+
 from keyquorum_core.crypto.signing import peek_payload, sign
 from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest, encrypt_blocks
 from keyquorum_core.datasets.grant import Grant
@@ -15,7 +17,6 @@ from keyquorum_core.datasets.listing import ListedFile, encode_listing
 from keyquorum_core.datasets.sealing_key import assemble, endorse, sealing_context, seed_keys
 from keyquorum_core.derivation import contributions
 from keyquorum_core.encoding import jcs
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.roster import Roster, sign_roster
 from scripts.vectors.cluster.make_succession_vectors import CUSTODIANS, PEM, YEAR, custodian, people
 from scripts.vectors.vector_files import NOW, b64, edited, fixed, flip, identity, write

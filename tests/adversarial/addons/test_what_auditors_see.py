@@ -9,7 +9,7 @@ from rich.console import Console
 
 from keyquorum.addons.audit.facts import AuditFacts
 from keyquorum.addons.console import reports
-from keyquorum.admin.status.commands.view import view
+from keyquorum.cli.commands.status.view import view
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes import owners
 from keyquorum_core.changes.rules import ledger_entry_of

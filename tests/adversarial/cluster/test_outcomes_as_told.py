@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum.addons.console import signing
-from keyquorum.admin.revocations.commands import revoke
+from keyquorum.cli.commands.revocations import revoke
 from keyquorum.cluster.change_outcomes import newest_outcome, not_known
 from keyquorum_core.changes.delegations import in_ledger
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal, ended

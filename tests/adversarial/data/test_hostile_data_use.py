@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.data.key_requests import make_request
 from keyquorum.jobs.folders.settings import read_settings
@@ -19,7 +20,6 @@ from keyquorum_core.datasets.sealing_key import assemble, endorse
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import Subject
 from keyquorum_core.job.shared_fields import CHANNEL
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import LeaseTerms, ReleaseEntry

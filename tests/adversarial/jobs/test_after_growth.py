@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from keyquorum.addons.prepare import api as prepare
-from keyquorum.data.commands.seal import offline
+from keyquorum.cli.commands.data.seal import offline
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import LedgerStatement
 from keyquorum_core.errors import KeyquorumError

@@ -21,7 +21,7 @@ from unittest.mock import AsyncMock
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from keyquorum.admin.keys.commands.ceremony import rotate
+from keyquorum.cli.commands.keys.ceremony import rotate
 from keyquorum.admin.keys.orders import peek_order
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 import keyquorum.cli
 from keyquorum.admin.documents import bulletins
 from keyquorum.admin.revocations import lists as revocations
-from keyquorum.admin.revocations.commands import revoke as command
+from keyquorum.cli.commands.revocations import revoke as command
 from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity

@@ -13,7 +13,7 @@ import pytest
 
 import keyquorum.cli
 from keyquorum.admin.documents.lineage import Lineage
-from keyquorum.admin.proposals.commands import plan
+from keyquorum.cli.commands.proposals import plan
 from keyquorum.admin.proposals.completion import Completion
 from keyquorum.admin.revocations.lists import HeldRevocations, successor
 from keyquorum.admin.status.cluster import ClusterStatus
@@ -283,7 +283,7 @@ def test_a_machine_is_not_called_revoked_while_one_of_its_ids_is_only_proposed(s
     list_in_force(scene, monkeypatch, ("hardware", ids[0]))
 
     def revoke(*known):
-        monkeypatch.setattr("keyquorum.admin.revocations.commands.revoke._subjects", lambda *_: known)
+        monkeypatch.setattr("keyquorum.cli.commands.revocations.revoke._subjects", lambda *_: known)
         return scene.client("olga", "revoke", "hardware", "gpu-1", "--reason", "stolen")
 
     assert "NOT IN FORCE YET. Call" in revoke(*ids[:2])

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.addons.console.rendering import render
-from keyquorum.admin.documents.commands.bulletin import show_bulletin
-from keyquorum.sharing.commands.transfer import accept
+from keyquorum.cli.commands.documents.bulletin import show_bulletin
+from keyquorum.cli.commands.sharing.transfer import accept
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import RefusedError
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, Document

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.admin.proposals.commands import plan
+from keyquorum.cli.commands.proposals import plan
 from keyquorum.admin.proposals.planning import _serves_as
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, ROSTER, Document

@@ -165,7 +165,7 @@ def test_a_ticket_belongs_to_its_first_request(scene):
 
 
 def test_rekey_and_the_inbox_sign_one_roster_of_a_version(scene, monkeypatch):
-    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._look_ahead", lambda *_: [])
+    monkeypatch.setattr("keyquorum.cli.commands.rosters.rekey._look_ahead", lambda *_: [])
     first, card = remove_per(scene)[0], scene.root / "card.json"
     scene.join("custodian", "ch-1", folder="renewed")
     card.write_bytes(scene.request("renewed").parts["card"])

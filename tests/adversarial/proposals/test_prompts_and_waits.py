@@ -64,9 +64,9 @@ def test_apply_without_yes_notices_a_key_that_an_outage_has_hidden(scene, monkey
 
 
 def rekey_with_json(scene, monkeypatch):
-    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._look_ahead", lambda *_: [])
-    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._go_on", lambda *_, **__: None)
-    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey.sys", TERMINAL)
+    monkeypatch.setattr("keyquorum.cli.commands.rosters.rekey._look_ahead", lambda *_: [])
+    monkeypatch.setattr("keyquorum.cli.commands.rosters.rekey._go_on", lambda *_, **__: None)
+    monkeypatch.setattr("keyquorum.cli.commands.rosters.rekey.sys", TERMINAL)
     (card := scene.root / "card.json").write_bytes(scene.request("new").parts["card"])
     return scene.client("olga", "rekey", card, "--json")
 

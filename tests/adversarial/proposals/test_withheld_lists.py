@@ -80,8 +80,8 @@ def test_the_next_list_keeps_a_withheld_revocation(scene, monkeypatch):
 
 
 def test_rekey_signs_no_backdated_roster(scene, theft, monkeypatch):
-    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._look_ahead", lambda *_: [])
-    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._go_on", lambda *_, **__: None)
+    monkeypatch.setattr("keyquorum.cli.commands.rosters.rekey._look_ahead", lambda *_: [])
+    monkeypatch.setattr("keyquorum.cli.commands.rosters.rekey._go_on", lambda *_, **__: None)
     second = replace(theft.second.roster, issued_at=0)
     (file := scene.root / "r2.json").write_bytes(sign_roster(second, [key_of(scene, "per")]))
     (card := scene.root / "card.json").write_bytes(scene.request("new").parts["card"])

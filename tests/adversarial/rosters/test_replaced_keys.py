@@ -30,7 +30,7 @@ def test_rekey_refuses_the_card_from_before(scene, theft, monkeypatch, knows_fir
     follow_profile(theft.profile, [theft.second.envelope])
     if not knows_first:
         (theft.profile.parent / "rosters" / "1.json").unlink()
-    monkeypatch.setattr("keyquorum.admin.rosters.commands.rekey._look_ahead", lambda *_: [])
+    monkeypatch.setattr("keyquorum.cli.commands.rosters.rekey._look_ahead", lambda *_: [])
     (card := scene.root / "card.json").write_bytes(theft.card(theft.now if knows_first else theft.now - DAY))
     said = scene.client("olga", "rekey", card, "--yes")
     assert not (theft.profile.parent / "roster-3.json").exists()

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.addons.audit.commands.exposure import _inventories
+from keyquorum.cli.commands.audit.exposure import _inventories
 from keyquorum.admin.proposals.joining import catch_up
 from keyquorum.cli import run
 from keyquorum.cluster.profile import follow_profile, load_profile

@@ -5,6 +5,7 @@ from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.services.ledger_changes import ServiceListing
@@ -16,7 +17,6 @@ from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import revocation_id
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from tests.support.bed.cluster import connect, fails, running_cluster
 from tests.support.keys.epochs import committee, five
 from tests.support.keys.held_requests import delay

@@ -3,6 +3,7 @@
 import time
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.data.storage_methods import Store
 from keyquorum.services.methods import _pack, _read
@@ -11,7 +12,6 @@ from keyquorum_core.changes.owners import DataSetValue, Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub

@@ -4,12 +4,12 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.sharing.commands.transfer import _in_words
+from keyquorum.cli.commands.sharing.transfer import _in_words
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.transfers import OwnerTransfer

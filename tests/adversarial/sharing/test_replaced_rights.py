@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from prometheus_client import CollectorRegistry
 
-from keyquorum.sharing.commands.grant import list_grants
+from keyquorum.cli.commands.sharing.grant import list_grants
 from keyquorum.sharing.reviews import methods
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.collateral.bundle import CUSTODIANS, sign_bundle

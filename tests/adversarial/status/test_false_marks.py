@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum.addons.console.holdings import HoldingRow, SearchListing
 from keyquorum.addons.console.rendering import render
-from keyquorum.admin.status.commands.view import _prospect, _prospects
+from keyquorum.cli.commands.status.view import _prospect, _prospects
 from keyquorum.cli import run
 from keyquorum_core.backup.recovery_statements import TESTIMONY_TYPE_2
 from keyquorum_core.crypto.signing import Identity, Unverified, sign

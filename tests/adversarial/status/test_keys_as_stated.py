@@ -11,6 +11,7 @@ import re
 from unittest.mock import AsyncMock, patch
 
 import pytest
+from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from sqlalchemy import delete, func, select
 
 from keyquorum.addons.console.followed_jobs import FollowedJobs
@@ -24,7 +25,6 @@ from keyquorum.jobs.packed.committee import fetch_committee, open_committee
 from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver, StepAnswers
 from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.data.sealing_tables import EndorsementRow
-from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy

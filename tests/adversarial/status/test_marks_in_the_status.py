@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from keyquorum.addons.console.rendering import render
-from keyquorum.admin.status.commands.view import view
+from keyquorum.cli.commands.status.view import view
 from tests.support.bed.cluster import connect, running_cluster, scene
 
 __all__ = ["running_cluster", "scene"]

@@ -12,7 +12,7 @@ import typer
 
 from keyquorum import aio
 from keyquorum.cli import run
-from keyquorum.data.commands.store import rewrap_stored
+from keyquorum.cli.commands.data.store import rewrap_stored
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import Store, StoredDataSet
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 WEB = (
-    *("keyquorum.addons.console", "keyquorum.addons.audit.commands.witness"),
+    *("keyquorum.addons.console", "keyquorum.cli.commands.audit.witness"),
     "keyquorum_runtime.listeners",
 )
 GATEWAY = ("keyquorum.addons.gateway",)

@@ -16,6 +16,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from keyquorum_custodian.legacy.protocol import protocol_of
 
 from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.changes.epochs import erasure_of
@@ -42,7 +43,6 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes as ledger
 from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
-from keyquorum_custodian.legacy.protocol import protocol_of
 from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.server.calls import description, statements
 from tests.explore.epochs.cluster import KEY, NOW, SEED, Cluster, Epoch

@@ -18,10 +18,10 @@ import grpc.aio
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from keyquorum.legacy.changes import NoChanges
 from obstore.store import AzureStore, GCSStore
 
 from keyquorum.data.store import Store
-from keyquorum.legacy.changes import NoChanges
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects

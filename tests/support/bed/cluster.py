@@ -14,7 +14,7 @@ from rich.console import Console
 
 import keyquorum.aio
 from keyquorum.admin.proposals.completion import Completion
-from keyquorum.admin.status.commands.view import view
+from keyquorum.cli.commands.status.view import view
 from keyquorum_coordinator.admin.ceremonies.maintenance import Tending
 from keyquorum_coordinator.config import load_config
 from keyquorum_core.ceremony.key_policy import KeyPolicy

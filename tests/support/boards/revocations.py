@@ -55,7 +55,7 @@ def show_list(scene, patch, held, signers):
 def answer_at_a_terminal(patch, *answers):
     """The operator gives these answers to the questions about entries that the ledger lacks."""
     terminal, remaining = SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)), iter(answers)
-    patch.setattr("keyquorum.admin.revocations.commands.unentered_lists.sys", terminal)
+    patch.setattr("keyquorum.cli.commands.revocations.unentered_lists.sys", terminal)
     patch.setattr("typer.confirm", lambda *_, **__: next(remaining))
 
 

@@ -1,9 +1,9 @@
 """Grants of release 0.2, which are in no list, before and after the upgrade of their cluster."""
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from tests.support import data_sets
 from tests.support.bed.clock import START
 from tests.support.custodian import build_committee

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from keyquorum.addons.audit import charts
-from keyquorum.addons.audit.commands.options import moment
+from keyquorum.cli.commands.audit.options import moment
 from keyquorum.addons.audit.facts import AuditFacts
 from keyquorum.addons.audit.summary import NOT_LOGGED, summarise
 from keyquorum.cli import run

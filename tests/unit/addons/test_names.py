@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.admin.keys.dependents import Dependent
-from keyquorum.secrets.commands.secret import _find_names
+from keyquorum.cli.commands.secrets.secret import _find_names
 from keyquorum.secrets.epochs import CipherState
 
 

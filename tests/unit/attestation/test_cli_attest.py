@@ -224,7 +224,7 @@ def test_a_real_tpm_quote_needs_an_enrolled_key(tmp_path: Path, capsys: pytest.C
 
 
 def test_the_options_documented_are_those_there_are() -> None:
-    from keyquorum.admin.hardware.commands.attest import TYPES, verify
+    from keyquorum.cli.commands.hardware.attest import TYPES, verify
 
     text = (Path(__file__).parents[3] / "docs/reference/verdicts.md").read_text(encoding="utf-8")
     documented = text.split("Exit status")[0]

@@ -7,7 +7,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding
 
-from keyquorum.admin.hardware.commands import enrol
+from keyquorum.cli.commands.hardware import enrol
 from keyquorum_core.attestation.formats import der
 from keyquorum_core.attestation.tpm2.certificate import read_certificates
 from keyquorum_core.attestation.tpm2.endorsement import root_fingerprint, verify_ek_certificates

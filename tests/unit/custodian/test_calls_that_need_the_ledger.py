@@ -5,16 +5,16 @@ from functools import reduce
 from unittest.mock import Mock
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_custodian.legacy.protocol import protocol_of
+from keyquorum_custodian.legacy.revoking import Revoking
 
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.decide.release.new_data import for_new_data, permit_endorsement
 from keyquorum_custodian.decide.views import Sources
-from keyquorum_custodian.legacy.protocol import protocol_of
-from keyquorum_custodian.legacy.revoking import Revoking
 from tests.support.fakes import views
 
 REVOCATION = GrantRevocation("demo", "alice", "ab" * 16)

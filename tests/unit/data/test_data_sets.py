@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 from hypothesis import given, settings
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed import sealing
@@ -22,7 +23,6 @@ from keyquorum_core.datasets.parts import DataInput, DataSetParts, encode_parts,
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable, sealing_context, seed_keys
 from keyquorum_core.derivation import contributions
 from keyquorum_core.errors import Reason
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.quorum import Quorum
 from tests.support.ceremonies import refused
 from tests.support.samples.quorums import committee, quorums, subsets

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum.cluster.progress import silent
-from keyquorum.data.commands.store import _push_several
+from keyquorum.cli.commands.data.store import _push_several
 from keyquorum.data.concurrency import DATA_SETS_AT_ONCE
 from keyquorum_core.errors import Reason, RefusedError
 

@@ -5,7 +5,6 @@ import pkgutil
 from pathlib import Path
 
 import pytest
-
 from keyquorum.legacy.protocol import OLDER_PARTS
 
 CLIENT = Path(__file__).resolve().parents[3] / "client" / "keyquorum"

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.admin.proposals.commands.plan import _unchanged
+from keyquorum.cli.commands.proposals.plan import _unchanged
 from keyquorum.admin.proposals.completion import key_steps
 from keyquorum.admin.proposals.holdings import Holding, Holdings
 from keyquorum.admin.proposals.planning import plan

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
@@ -18,7 +19,6 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import revocation_id
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_gpu_worker.services.leasing import open_service
 from tests.support import policies

@@ -4,7 +4,7 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 from keyquorum.addons.console.rendering import render
-from keyquorum.sharing.commands.review import _present
+from keyquorum.cli.commands.sharing.review import _present
 from keyquorum.sharing.reviews.items import ShownFile, _lines
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity

@@ -18,8 +18,8 @@ from rich.console import Console
 
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.admin.status.commands.status import Look
-from keyquorum.admin.status.commands.view import away, view
+from keyquorum.cli.commands.status.status import Look
+from keyquorum.cli.commands.status.view import away, view
 from keyquorum.admin.status.verified_epochs import VerifiedEpochs
 from keyquorum.aio import AsyncClient
 from keyquorum.cli import run

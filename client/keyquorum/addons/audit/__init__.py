@@ -9,5 +9,4 @@
 - ``summary``: computes the numbers of a report
 - ``page``: the report as an HTML page
 - ``charts``: charts as SVG
-- ``commands``: the commands
 """

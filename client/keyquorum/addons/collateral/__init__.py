@@ -7,5 +7,4 @@
 - ``vendors``: asks AMD, Intel and NVIDIA for one file, and verifies it
 - ``web``: HTTP within the vendors' rate limits
 - ``folder``: the settings and files on disk
-- ``commands``: the commands
 """

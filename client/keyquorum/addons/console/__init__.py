@@ -16,5 +16,4 @@ The client library does all verification. The browser gets finished HTML, and ne
 - ``caller``: the caller's keys and connections
 - ``rendering``: fills the templates, and escapes every value
 - ``grants``: the pages of requests, held results and grants
-- ``commands``: the commands
 """

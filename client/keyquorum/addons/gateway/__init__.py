@@ -18,5 +18,4 @@ The gateway is an owner's process. It sees plaintext, and keeps nothing that a c
 - ``config``: gateway.toml, and the options of the process
 - ``callers``: adds callers to that file, and removes them
 - ``known_keys``: asks the cluster whether it knows a new caller's keys
-- ``commands``: the commands
 """

@@ -16,5 +16,4 @@
 - ``epochs``: registers a mapping, and warns of what a rotation changes
 - ``reversal``: replaces tokens with their values
 - ``extra``: checks that the optional packages are installed
-- ``commands``: the commands
 """

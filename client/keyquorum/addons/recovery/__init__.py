@@ -7,5 +7,4 @@
 - ``age_file``: reads a file of age
 - ``derived``: derived keys, and the mappings of tokens
 - ``store``: data sets and results in a copy of the coordinator's store
-- ``commands``: the commands
 """

@@ -19,7 +19,6 @@ See docs/guides/operator/inbox.md.
 - ``replaced_requests``: keeps the requests whose keys were replaced out of a plan
 - ``completion``: what must follow the signatures, such as the renewal of keys
 - ``coordinator_replacement``: admits the coordinator that replaces a lost one, and moves a profile to it
-- ``commands``: the commands
 """
 
 from importlib import import_module

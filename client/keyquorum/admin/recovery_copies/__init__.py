@@ -2,6 +2,4 @@
 
 - ``writing``: collects a profile's files, and writes and verifies a copy
 - ``restoring``: makes a profile from a copy
-- ``dialogue``: asks where a copy goes, and shows its recovery code
-- ``commands``: the commands
 """

@@ -1,6 +1,5 @@
 """Revokes and reinstates jobs, owners, workers and other subjects.
 
-- ``commands``: the commands
 - ``lists``: revokes, and lifts revocations
 - ``subjects``: finds out which subject an operator means
 """

@@ -1,7 +1,6 @@
 """Makes and changes rosters, which list the custodians and operators of a cluster.
 
 - ``certificates``: new TLS certificates for the next roster
-- ``commands``: the commands
 - ``editing``: makes rosters, changes them and signs them
 - ``minimum_version``: the minimum cluster version that a roster permits
 - ``rekeying``: replaces a custodian's keys

@@ -15,5 +15,4 @@
 - ``calendar``: the calendar as an iCalendar file
 - ``expiries``: collects the calendar's entries
 - ``findings``: problems that need attention
-- ``commands``: the commands
 """
