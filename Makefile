@@ -13,7 +13,6 @@ COMPILE := $(BIN)/python -W ignore -m compileall -qq -j 0 -x '$(RARELY_IMPORTED)
 TO_BUILD := $(VENV)/.to-build
 TO_RUN := $(VENV)/.to-run
 STAMP := $(VENV)/.installed
-PROTOC := $(VENV)/protoc/.installed
 
 .PHONY: setup demo test bench lint fmt protos lock dist fuzz flips soak years explore clean
 
@@ -31,12 +30,6 @@ $(TO_RUN): $(TO_BUILD) $(ROLE_LOCKS) $(MEMBERS:%=%/pyproject.toml)
 $(STAMP): $(TO_RUN) requirements.lock
 	$(INSTALL) --require-hashes -r requirements.lock
 	@$(COMPILE)
-	@touch $@
-
-# The generator of the stubs is older than the locked protobuf allows, so it has a folder of its own.
-$(PROTOC): scripts/protoc.lock | $(STAMP)
-	rm -rf $(@D)
-	$(INSTALL) --require-hashes --target $(@D) -r $<
 	@touch $@
 
 setup: $(STAMP)
@@ -142,7 +135,7 @@ reference: $(STAMP)
 docs: $(STAMP)
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 
-lint: $(STAMP) $(PROTOC) docs
+lint: $(STAMP) docs
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy $(MEMBERS) deploy/guest deploy/images distribution examples benchmarks scripts
@@ -157,7 +150,7 @@ fmt: $(STAMP)
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-protos: $(PROTOC)
+protos: $(STAMP)
 	$(BIN)/python scripts/gen_protos.py
 
 lock: $(STAMP)

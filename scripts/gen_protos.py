@@ -1,31 +1,29 @@
 """Generates the protobuf and gRPC stubs next to the .proto files. ``--check`` fails if they are not current.
 
 The stubs accept the lowest versions of protobuf and grpcio that protos/pyproject.toml declares, and refuse older ones.
-scripts/protoc.lock pins the generator, and ``make protos`` installs it.
 """
 
 from __future__ import annotations
 
 import argparse
 import filecmp
-import os
 import re
 import subprocess
 import sys
 import tempfile
+from importlib.resources import files
 from pathlib import Path
 
 from google.rpc import status_pb2
 
 ROOT = Path(__file__).resolve().parent.parent / "protos"
-GENERATOR = Path(sys.prefix, "protoc")
 PACKAGE = "keyquorum_protos/v1"
 
 
 def generate(out: Path) -> None:
     """Writes all stubs to ``out``. Raises :class:`subprocess.CalledProcessError` if protoc fails."""
     sources = sorted(str(p.relative_to(ROOT)) for p in (ROOT / PACKAGE).glob("*.proto"))
-    wellknown = GENERATOR / "grpc_tools/_proto"
+    wellknown = files("grpc_tools") / "_proto"
     googleapis = Path(str(status_pb2.__file__)).parent.parent.parent
     subprocess.run(
         [
@@ -38,7 +36,6 @@ def generate(out: Path) -> None:
             *sources,
         ],
         cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": str(GENERATOR)},
         check=True,
     )  # fmt: skip
     _require_declared_grpcio(out)

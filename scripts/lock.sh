@@ -24,6 +24,4 @@ done
 lock runtime/tracing.lock -c requirements.lock --extra tracing runtime/pyproject.toml # for any role, so it is complete
 printf '%s\n' hatchling editables | lock scripts/build.lock -c requirements.lock -
 
-# These two have older versions. The stubs need at least the protobuf of their generator: 6.31.1 for this one.
-echo grpcio-tools==1.80.0 | lock scripts/protoc.lock --no-deps -
 .venv/bin/python scripts/lowest_versions.py | lock scripts/lowest.lock -

@@ -3,6 +3,7 @@
 This module imports only the table of commands, so that ``--help`` and ``--version`` answer quickly.
 
 - ``table``: all commands, and the module that has each
+- ``commands``: the commands of each feature
 - ``examples``: the examples in the commands' help
 - ``plugins``: commands that other distributions add
 - ``version``: prints the version as JSON

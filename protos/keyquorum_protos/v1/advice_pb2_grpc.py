@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class PolicyAdviceStub(object):
+class PolicyAdviceStub:
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
     are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
     coordinator.
@@ -60,7 +60,7 @@ class PolicyAdviceStub(object):
                 _registered_method=True)
 
 
-class PolicyAdviceServicer(object):
+class PolicyAdviceServicer:
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
     are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
     coordinator.
@@ -124,7 +124,7 @@ def add_PolicyAdviceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PolicyAdvice(object):
+class PolicyAdvice:
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
     are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
     coordinator.

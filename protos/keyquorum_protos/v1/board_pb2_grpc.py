@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class BoardStub(object):
+class BoardStub:
     """Carries requests to join and signed documents (docs/spec/joining.md). It has its own port, because its callers may
     have no certificate yet. Callers trust nothing that it answers.
     """
@@ -53,7 +53,7 @@ class BoardStub(object):
                 _registered_method=True)
 
 
-class BoardServicer(object):
+class BoardServicer:
     """Carries requests to join and signed documents (docs/spec/joining.md). It has its own port, because its callers may
     have no certificate yet. Callers trust nothing that it answers.
     """
@@ -105,7 +105,7 @@ def add_BoardServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Board(object):
+class Board:
     """Carries requests to join and signed documents (docs/spec/joining.md). It has its own port, because its callers may
     have no certificate yet. Callers trust nothing that it answers.
     """

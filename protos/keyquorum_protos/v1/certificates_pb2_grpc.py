@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CertificatesStub(object):
+class CertificatesStub:
     """Renews TLS certificates. Coordinators of earlier releases do not have this service.
     """
 
@@ -47,7 +47,7 @@ class CertificatesStub(object):
                 _registered_method=True)
 
 
-class CertificatesServicer(object):
+class CertificatesServicer:
     """Renews TLS certificates. Coordinators of earlier releases do not have this service.
     """
 
@@ -88,7 +88,7 @@ def add_CertificatesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Certificates(object):
+class Certificates:
     """Renews TLS certificates. Coordinators of earlier releases do not have this service.
     """
 

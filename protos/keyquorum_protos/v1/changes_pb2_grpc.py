@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ChangesStub(object):
+class ChangesStub:
     """A coordinator's calls for changes in the ledger (docs/spec/changes.md). Both are idempotent. They need a roster that
     names an oldest release. Caller roles: owner, operator; workers may call State.
     """
@@ -48,7 +48,7 @@ class ChangesStub(object):
                 _registered_method=True)
 
 
-class ChangesServicer(object):
+class ChangesServicer:
     """A coordinator's calls for changes in the ledger (docs/spec/changes.md). Both are idempotent. They need a roster that
     names an oldest release. Caller roles: owner, operator; workers may call State.
     """
@@ -88,7 +88,7 @@ def add_ChangesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Changes(object):
+class Changes:
     """A coordinator's calls for changes in the ledger (docs/spec/changes.md). Both are idempotent. They need a roster that
     names an oldest release. Caller roles: owner, operator; workers may call State.
     """

@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class ChannelsStub(object):
+class ChannelsStub:
     """Joins a caller with a running job or service (docs/spec/channel.md). The coordinator can read nothing of it.
     """
 
@@ -53,7 +53,7 @@ class ChannelsStub(object):
                 _registered_method=True)
 
 
-class ChannelsServicer(object):
+class ChannelsServicer:
     """Joins a caller with a running job or service (docs/spec/channel.md). The coordinator can read nothing of it.
     """
 
@@ -104,7 +104,7 @@ def add_ChannelsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Channels(object):
+class Channels:
     """Joins a caller with a running job or service (docs/spec/channel.md). The coordinator can read nothing of it.
     """
 

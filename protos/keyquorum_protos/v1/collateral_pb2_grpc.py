@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CollateralStub(object):
+class CollateralStub:
     """Carries the vendors' collateral to machines without a network (docs/spec/collateral.md). A coordinator offers this.
     """
 
@@ -52,7 +52,7 @@ class CollateralStub(object):
                 _registered_method=True)
 
 
-class CollateralServicer(object):
+class CollateralServicer:
     """Carries the vendors' collateral to machines without a network (docs/spec/collateral.md). A coordinator offers this.
     """
 
@@ -103,7 +103,7 @@ def add_CollateralServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Collateral(object):
+class Collateral:
     """Carries the vendors' collateral to machines without a network (docs/spec/collateral.md). A coordinator offers this.
     """
 
@@ -189,7 +189,7 @@ class Collateral(object):
             _registered_method=True)
 
 
-class CollateralKeeperStub(object):
+class CollateralKeeperStub:
     """A custodian's own bundle. Caller role: coordinator.
     """
 
@@ -206,7 +206,7 @@ class CollateralKeeperStub(object):
                 _registered_method=True)
 
 
-class CollateralKeeperServicer(object):
+class CollateralKeeperServicer:
     """A custodian's own bundle. Caller role: coordinator.
     """
 
@@ -233,7 +233,7 @@ def add_CollateralKeeperServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CollateralKeeper(object):
+class CollateralKeeper:
     """A custodian's own bundle. Caller role: coordinator.
     """
 

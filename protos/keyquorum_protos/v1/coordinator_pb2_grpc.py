@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ClusterStub(object):
+class ClusterStub:
     """Information about the cluster.
     """
 
@@ -62,7 +62,7 @@ class ClusterStub(object):
                 _registered_method=True)
 
 
-class ClusterServicer(object):
+class ClusterServicer:
     """Information about the cluster.
     """
 
@@ -138,7 +138,7 @@ def add_ClusterServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Cluster(object):
+class Cluster:
     """Information about the cluster.
     """
 
@@ -278,7 +278,7 @@ class Cluster(object):
             _registered_method=True)
 
 
-class KeysStub(object):
+class KeysStub:
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
     Derive and Stock, and operator for all others.
     """
@@ -331,7 +331,7 @@ class KeysStub(object):
                 _registered_method=True)
 
 
-class KeysServicer(object):
+class KeysServicer:
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
     Derive and Stock, and operator for all others.
     """
@@ -445,7 +445,7 @@ def add_KeysServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Keys(object):
+class Keys:
     """Keys, their epochs and their ceremonies. Caller roles: owner and operator for List, Get and ListEpochs, owner for
     Derive and Stock, and operator for all others.
     """
@@ -667,7 +667,7 @@ class Keys(object):
             _registered_method=True)
 
 
-class RevocationsStub(object):
+class RevocationsStub:
     """The operators' revocations. Caller role: operator.
     """
 
@@ -694,7 +694,7 @@ class RevocationsStub(object):
                 _registered_method=True)
 
 
-class RevocationsServicer(object):
+class RevocationsServicer:
     """The operators' revocations. Caller role: operator.
     """
 
@@ -745,7 +745,7 @@ def add_RevocationsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Revocations(object):
+class Revocations:
     """The operators' revocations. Caller role: operator.
     """
 
@@ -831,7 +831,7 @@ class Revocations(object):
             _registered_method=True)
 
 
-class JobsStub(object):
+class JobsStub:
     """Jobs. Caller role: owner. An owner only sees the jobs whose manifest names it.
     """
 
@@ -903,7 +903,7 @@ class JobsStub(object):
                 _registered_method=True)
 
 
-class JobsServicer(object):
+class JobsServicer:
     """Jobs. Caller role: owner. An owner only sees the jobs whose manifest names it.
     """
 
@@ -1062,7 +1062,7 @@ def add_JobsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Jobs(object):
+class Jobs:
     """Jobs. Caller role: owner. An owner only sees the jobs whose manifest names it.
     """
 
@@ -1391,7 +1391,7 @@ class Jobs(object):
             _registered_method=True)
 
 
-class ArtifactsStub(object):
+class ArtifactsStub:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
     claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
     owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
@@ -1430,7 +1430,7 @@ class ArtifactsStub(object):
                 _registered_method=True)
 
 
-class ArtifactsServicer(object):
+class ArtifactsServicer:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
     claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
     owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
@@ -1506,7 +1506,7 @@ def add_ArtifactsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Artifacts(object):
+class Artifacts:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
     claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints. The
     owner can write a job's first checkpoint before the commit, and read its checkpoints after its end.
@@ -1648,7 +1648,7 @@ class Artifacts(object):
             _registered_method=True)
 
 
-class WorkersStub(object):
+class WorkersStub:
     """The calls of workers. Caller role: worker.
     """
 
@@ -1700,7 +1700,7 @@ class WorkersStub(object):
                 _registered_method=True)
 
 
-class WorkersServicer(object):
+class WorkersServicer:
     """The calls of workers. Caller role: worker.
     """
 
@@ -1812,7 +1812,7 @@ def add_WorkersServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Workers(object):
+class Workers:
     """The calls of workers. Caller role: worker.
     """
 

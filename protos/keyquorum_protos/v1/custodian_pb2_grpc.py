@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CustodianStub(object):
+class CustodianStub:
     """The calls of a coordinator to a custodian. Caller role: coordinator.
     """
 
@@ -67,7 +67,7 @@ class CustodianStub(object):
                 _registered_method=True)
 
 
-class CustodianServicer(object):
+class CustodianServicer:
     """The calls of a coordinator to a custodian. Caller role: coordinator.
     """
 
@@ -156,7 +156,7 @@ def add_CustodianServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Custodian(object):
+class Custodian:
     """The calls of a coordinator to a custodian. Caller role: coordinator.
     """
 
@@ -323,7 +323,7 @@ class Custodian(object):
             _registered_method=True)
 
 
-class CeremoniesStub(object):
+class CeremoniesStub:
     """Ceremonies: they create, rotate, repair and destroy the seeds of several custodians. An untrusted coordinator runs
     them. All steps are idempotent. The kind of the ceremony decides which steps it has (docs/spec/ceremony.md). Caller
     role: coordinator.
@@ -387,7 +387,7 @@ class CeremoniesStub(object):
                 _registered_method=True)
 
 
-class CeremoniesServicer(object):
+class CeremoniesServicer:
     """Ceremonies: they create, rotate, repair and destroy the seeds of several custodians. An untrusted coordinator runs
     them. All steps are idempotent. The kind of the ceremony decides which steps it has (docs/spec/ceremony.md). Caller
     role: coordinator.
@@ -518,7 +518,7 @@ def add_CeremoniesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Ceremonies(object):
+class Ceremonies:
     """Ceremonies: they create, rotate, repair and destroy the seeds of several custodians. An untrusted coordinator runs
     them. All steps are idempotent. The kind of the ceremony decides which steps it has (docs/spec/ceremony.md). Caller
     role: coordinator.
@@ -795,7 +795,7 @@ class Ceremonies(object):
             _registered_method=True)
 
 
-class CustodianAdminStub(object):
+class CustodianAdminStub:
     """The calls of a custodian's own operator, on a separate listener. Caller role: operator.
     """
 
@@ -857,7 +857,7 @@ class CustodianAdminStub(object):
                 _registered_method=True)
 
 
-class CustodianAdminServicer(object):
+class CustodianAdminServicer:
     """The calls of a custodian's own operator, on a separate listener. Caller role: operator.
     """
 
@@ -989,7 +989,7 @@ def add_CustodianAdminServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CustodianAdmin(object):
+class CustodianAdmin:
     """The calls of a custodian's own operator, on a separate listener. Caller role: operator.
     """
 

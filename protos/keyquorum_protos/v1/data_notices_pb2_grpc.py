@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class DataNoticesStub(object):
+class DataNoticesStub:
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
     coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
@@ -53,7 +53,7 @@ class DataNoticesStub(object):
                 _registered_method=True)
 
 
-class DataNoticesServicer(object):
+class DataNoticesServicer:
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
     coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
@@ -105,7 +105,7 @@ def add_DataNoticesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DataNotices(object):
+class DataNotices:
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
     coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
@@ -192,7 +192,7 @@ class DataNotices(object):
             _registered_method=True)
 
 
-class DataNoticeKeeperStub(object):
+class DataNoticeKeeperStub:
     """A custodian's store of these notices. Caller role: coordinator.
     """
 
@@ -214,7 +214,7 @@ class DataNoticeKeeperStub(object):
                 _registered_method=True)
 
 
-class DataNoticeKeeperServicer(object):
+class DataNoticeKeeperServicer:
     """A custodian's store of these notices. Caller role: coordinator.
     """
 
@@ -252,7 +252,7 @@ def add_DataNoticeKeeperServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DataNoticeKeeper(object):
+class DataNoticeKeeper:
     """A custodian's store of these notices. Caller role: coordinator.
     """
 

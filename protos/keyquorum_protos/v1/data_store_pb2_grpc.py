@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class DataStoreStub(object):
+class DataStoreStub:
     """The coordinator's store of sealed data sets (docs/spec/data-store.md). All calls are idempotent. Owners act on their
     own data sets. Workers can call Locate and Read, for the data sets of the job that they hold.
     """
@@ -83,7 +83,7 @@ class DataStoreStub(object):
                 _registered_method=True)
 
 
-class DataStoreServicer(object):
+class DataStoreServicer:
     """The coordinator's store of sealed data sets (docs/spec/data-store.md). All calls are idempotent. Owners act on their
     own data sets. Workers can call Locate and Read, for the data sets of the job that they hold.
     """
@@ -203,7 +203,7 @@ def add_DataStoreServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DataStore(object):
+class DataStore:
     """The coordinator's store of sealed data sets (docs/spec/data-store.md). All calls are idempotent. Owners act on their
     own data sets. Workers can call Locate and Read, for the data sets of the job that they hold.
     """

@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CanaryFaultsStub(object):
+class CanaryFaultsStub:
     """Injects faults into a custodian for drills. This is only possible for canary keys, and refused for all others. Faults
     are only in memory. They end after a set time, or with the process. Caller role: coordinator.
     """
@@ -53,7 +53,7 @@ class CanaryFaultsStub(object):
                 _registered_method=True)
 
 
-class CanaryFaultsServicer(object):
+class CanaryFaultsServicer:
     """Injects faults into a custodian for drills. This is only possible for canary keys, and refused for all others. Faults
     are only in memory. They end after a set time, or with the process. Caller role: coordinator.
     """
@@ -106,7 +106,7 @@ def add_CanaryFaultsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CanaryFaults(object):
+class CanaryFaults:
     """Injects faults into a custodian for drills. This is only possible for canary keys, and refused for all others. Faults
     are only in memory. They end after a set time, or with the process. Caller role: coordinator.
     """
@@ -193,7 +193,7 @@ class CanaryFaults(object):
             _registered_method=True)
 
 
-class DrillsStub(object):
+class DrillsStub:
     """Drills: they test on a canary key how the cluster handles failures, and give a signed report. Caller role: operator.
     """
 
@@ -225,7 +225,7 @@ class DrillsStub(object):
                 _registered_method=True)
 
 
-class DrillsServicer(object):
+class DrillsServicer:
     """Drills: they test on a canary key how the cluster handles failures, and give a signed report. Caller role: operator.
     """
 
@@ -288,7 +288,7 @@ def add_DrillsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Drills(object):
+class Drills:
     """Drills: they test on a canary key how the cluster handles failures, and give a signed report. Caller role: operator.
     """
 

@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class FirmwareDrillStub(object):
+class FirmwareDrillStub:
     """A custodian judges a simulated worker for the drill `firmware`. It releases no share and stores nothing. Only
     possible with a canary key. Caller role: coordinator.
     """
@@ -48,7 +48,7 @@ class FirmwareDrillStub(object):
                 _registered_method=True)
 
 
-class FirmwareDrillServicer(object):
+class FirmwareDrillServicer:
     """A custodian judges a simulated worker for the drill `firmware`. It releases no share and stores nothing. Only
     possible with a canary key. Caller role: coordinator.
     """
@@ -88,7 +88,7 @@ def add_FirmwareDrillServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class FirmwareDrill(object):
+class FirmwareDrill:
     """A custodian judges a simulated worker for the drill `firmware`. It releases no share and stores nothing. Only
     possible with a canary key. Caller role: coordinator.
     """

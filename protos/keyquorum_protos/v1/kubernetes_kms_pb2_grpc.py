@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class KeyManagementServiceStub(object):
+class KeyManagementServiceStub:
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -51,7 +51,7 @@ class KeyManagementServiceStub(object):
                 _registered_method=True)
 
 
-class KeyManagementServiceServicer(object):
+class KeyManagementServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Status(self, request, context):
@@ -98,7 +98,7 @@ def add_KeyManagementServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class KeyManagementService(object):
+class KeyManagementService:
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod

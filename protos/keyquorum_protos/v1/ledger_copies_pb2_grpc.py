@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class LedgerCopiesStub(object):
+class LedgerCopiesStub:
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
@@ -59,7 +59,7 @@ class LedgerCopiesStub(object):
                 _registered_method=True)
 
 
-class LedgerCopiesServicer(object):
+class LedgerCopiesServicer:
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
@@ -123,7 +123,7 @@ def add_LedgerCopiesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LedgerCopies(object):
+class LedgerCopies:
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """

@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class OperatorRecoveryStub(object):
+class OperatorRecoveryStub:
     """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
@@ -63,7 +63,7 @@ class OperatorRecoveryStub(object):
                 _registered_method=True)
 
 
-class OperatorRecoveryServicer(object):
+class OperatorRecoveryServicer:
     """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
@@ -138,7 +138,7 @@ def add_OperatorRecoveryServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class OperatorRecovery(object):
+class OperatorRecovery:
     """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """

@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class RenewalsStub(object):
+class RenewalsStub:
     """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
@@ -43,7 +43,7 @@ class RenewalsStub(object):
                 _registered_method=True)
 
 
-class RenewalsServicer(object):
+class RenewalsServicer:
     """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
@@ -72,7 +72,7 @@ def add_RenewalsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Renewals(object):
+class Renewals:
     """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """

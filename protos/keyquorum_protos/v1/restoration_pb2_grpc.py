@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class RestorationStub(object):
+class RestorationStub:
     """Returns a custodian to service after it was restored from a backup. Its peers confirm that its state is not outdated
     (docs/spec/backup.md). The coordinator passes on the messages, but the custodians do not trust it. Caller role:
     coordinator.
@@ -54,7 +54,7 @@ class RestorationStub(object):
                 _registered_method=True)
 
 
-class RestorationServicer(object):
+class RestorationServicer:
     """Returns a custodian to service after it was restored from a backup. Its peers confirm that its state is not outdated
     (docs/spec/backup.md). The coordinator passes on the messages, but the custodians do not trust it. Caller role:
     coordinator.
@@ -109,7 +109,7 @@ def add_RestorationServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Restoration(object):
+class Restoration:
     """Returns a custodian to service after it was restored from a backup. Its peers confirm that its state is not outdated
     (docs/spec/backup.md). The coordinator passes on the messages, but the custodians do not trust it. Caller role:
     coordinator.
@@ -197,7 +197,7 @@ class Restoration(object):
             _registered_method=True)
 
 
-class BackupsStub(object):
+class BackupsStub:
     """The backups of a custodian. It is on the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -224,7 +224,7 @@ class BackupsStub(object):
                 _registered_method=True)
 
 
-class BackupsServicer(object):
+class BackupsServicer:
     """The backups of a custodian. It is on the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -276,7 +276,7 @@ def add_BackupsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Backups(object):
+class Backups:
     """The backups of a custodian. It is on the listener for the custodian's own operator. Caller role: operator.
     """
 

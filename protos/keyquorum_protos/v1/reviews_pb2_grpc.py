@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class ReviewsStub(object):
+class ReviewsStub:
     """Carries requests for grants, held results, and the decisions about both (docs/spec/review.md). All calls are
     idempotent. Caller role: owner. An id is that of a request, or of a job whose result is held.
     """
@@ -84,7 +84,7 @@ class ReviewsStub(object):
                 _registered_method=True)
 
 
-class ReviewsServicer(object):
+class ReviewsServicer:
     """Carries requests for grants, held results, and the decisions about both (docs/spec/review.md). All calls are
     idempotent. Caller role: owner. An id is that of a request, or of a job whose result is held.
     """
@@ -207,7 +207,7 @@ def add_ReviewsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Reviews(object):
+class Reviews:
     """Carries requests for grants, held results, and the decisions about both (docs/spec/review.md). All calls are
     idempotent. Caller role: owner. An id is that of a request, or of a job whose result is held.
     """

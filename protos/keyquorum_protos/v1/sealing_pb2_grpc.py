@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class SealingStub(object):
+class SealingStub:
     """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
     idempotent. Caller role: owner, unless stated.
     """
@@ -69,7 +69,7 @@ class SealingStub(object):
                 _registered_method=True)
 
 
-class SealingServicer(object):
+class SealingServicer:
     """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
     idempotent. Caller role: owner, unless stated.
     """
@@ -156,7 +156,7 @@ def add_SealingServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Sealing(object):
+class Sealing:
     """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
     idempotent. Caller role: owner, unless stated.
     """

@@ -27,7 +27,7 @@ if _version_not_supported:
     )
 
 
-class ServicesStub(object):
+class ServicesStub:
     """A coordinator's calls for long-running services (docs/spec/service.md). All are idempotent.
     """
 
@@ -84,7 +84,7 @@ class ServicesStub(object):
                 _registered_method=True)
 
 
-class ServicesServicer(object):
+class ServicesServicer:
     """A coordinator's calls for long-running services (docs/spec/service.md). All are idempotent.
     """
 
@@ -205,7 +205,7 @@ def add_ServicesServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Services(object):
+class Services:
     """A coordinator's calls for long-running services (docs/spec/service.md). All are idempotent.
     """
 

@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class TunnelsStub(object):
+class TunnelsStub:
     """Lets a coordinator call a custodian that has no open port (docs/spec/tunnels.md). Caller role: custodian.
     """
 
@@ -42,7 +42,7 @@ class TunnelsStub(object):
                 _registered_method=True)
 
 
-class TunnelsServicer(object):
+class TunnelsServicer:
     """Lets a coordinator call a custodian that has no open port (docs/spec/tunnels.md). Caller role: custodian.
     """
 
@@ -69,7 +69,7 @@ def add_TunnelsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Tunnels(object):
+class Tunnels:
     """Lets a coordinator call a custodian that has no open port (docs/spec/tunnels.md). Caller role: custodian.
     """
 

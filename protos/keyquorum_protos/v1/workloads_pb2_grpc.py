@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class WorkloadsStub(object):
+class WorkloadsStub:
     """The coordinator's listener for workloads (docs/spec/delegations.md). Callers need no TLS certificate.
     """
 
@@ -42,7 +42,7 @@ class WorkloadsStub(object):
                 _registered_method=True)
 
 
-class WorkloadsServicer(object):
+class WorkloadsServicer:
     """The coordinator's listener for workloads (docs/spec/delegations.md). Callers need no TLS certificate.
     """
 
@@ -69,7 +69,7 @@ def add_WorkloadsServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Workloads(object):
+class Workloads:
     """The coordinator's listener for workloads (docs/spec/delegations.md). Callers need no TLS certificate.
     """
 

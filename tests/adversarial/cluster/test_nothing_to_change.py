@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 import pytest
 
 from keyquorum.admin.proposals import Inbox
-from keyquorum.cli.commands.proposals import inbox, plan
 from keyquorum.admin.revocations import lists as revocations
+from keyquorum.cli.commands.proposals import inbox, plan
 from keyquorum.services import methods as services
 from keyquorum.services.ledger_changes import ServiceListing
 from keyquorum_core.changes.delegations import Delegations

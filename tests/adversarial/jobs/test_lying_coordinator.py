@@ -21,8 +21,8 @@ from unittest.mock import AsyncMock
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from keyquorum.cli.commands.keys.ceremony import rotate
 from keyquorum.admin.keys.orders import peek_order
+from keyquorum.cli.commands.keys.ceremony import rotate
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.crypto.hpke import RecipientKey

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from keyquorum.cli import run
-from keyquorum.cluster.progress import silent
 from keyquorum.cli.commands.jobs import packed
+from keyquorum.cluster.progress import silent
 from keyquorum.jobs.packed import packing
 from keyquorum.jobs.packed.committee import _question, open_committee
 from keyquorum_core.ceremony.certified import peek_certificate

@@ -13,10 +13,10 @@ import pytest
 
 import keyquorum.cli
 from keyquorum.admin.documents.lineage import Lineage
-from keyquorum.cli.commands.proposals import plan
 from keyquorum.admin.proposals.completion import Completion
 from keyquorum.admin.revocations.lists import HeldRevocations, successor
 from keyquorum.admin.status.cluster import ClusterStatus
+from keyquorum.cli.commands.proposals import plan
 from keyquorum_core.changes.agreement import ChangeOutcome, Confirmation
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, open_bundle, sign_bundle

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.cli.commands.proposals import plan
 from keyquorum.admin.proposals.planning import _serves_as
+from keyquorum.cli.commands.proposals import plan
 from keyquorum_core.errors import Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, ROSTER, Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum.cli.commands.audit.exposure import _inventories
 from keyquorum.admin.proposals.joining import catch_up
 from keyquorum.cli import run
+from keyquorum.cli.commands.audit.exposure import _inventories
 from keyquorum.cluster.profile import follow_profile, load_profile
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import operators_file, sign_roster

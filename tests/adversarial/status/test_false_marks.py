@@ -9,8 +9,8 @@ import pytest
 
 from keyquorum.addons.console.holdings import HoldingRow, SearchListing
 from keyquorum.addons.console.rendering import render
-from keyquorum.cli.commands.status.view import _prospect, _prospects
 from keyquorum.cli import run
+from keyquorum.cli.commands.status.view import _prospect, _prospects
 from keyquorum_core.backup.recovery_statements import TESTIMONY_TYPE_2
 from keyquorum_core.crypto.signing import Identity, Unverified, sign
 from keyquorum_core.encoding import jcs

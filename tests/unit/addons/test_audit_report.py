@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 from keyquorum.addons.audit import charts
-from keyquorum.cli.commands.audit.options import moment
 from keyquorum.addons.audit.facts import AuditFacts
 from keyquorum.addons.audit.summary import NOT_LOGGED, summarise
 from keyquorum.cli import run
+from keyquorum.cli.commands.audit.options import moment
 from keyquorum_core.entries.types import JobDenied, JobSubmitted, parse_ledger_entry
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof

@@ -12,8 +12,8 @@ import typer
 from typer.testing import CliRunner
 
 import keyquorum_custodian.cli
-from keyquorum.cli.commands.keys import key
 from keyquorum.admin.keys.dependents import Dependent
+from keyquorum.cli.commands.keys import key
 from keyquorum.cli.commands.proposals import inbox
 from keyquorum.cli.ui import output
 from keyquorum.cluster.files.profiles import default_profile, find_profile

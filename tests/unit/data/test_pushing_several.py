@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.cluster.progress import silent
 from keyquorum.cli.commands.data.store import _push_several
+from keyquorum.cluster.progress import silent
 from keyquorum.data.concurrency import DATA_SETS_AT_ONCE
 from keyquorum_core.errors import Reason, RefusedError
 

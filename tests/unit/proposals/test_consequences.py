@@ -6,11 +6,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from keyquorum.cli.commands.proposals.plan import _unchanged
 from keyquorum.admin.proposals.completion import key_steps
 from keyquorum.admin.proposals.holdings import Holding, Holdings
 from keyquorum.admin.proposals.planning import plan
 from keyquorum.admin.status.health import KeyHealth
+from keyquorum.cli.commands.proposals.plan import _unchanged
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.attestation.development import development_reference
 from keyquorum_core.ceremony.key_policy import KeyPolicy

@@ -12,8 +12,8 @@ import typer
 
 import keyquorum.cli
 from keyquorum.cli import run
-from keyquorum.cluster.files.documents import load_document
 from keyquorum.cli.commands.jobs.job import moment
+from keyquorum.cluster.files.documents import load_document
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import PASSPHRASE, World, job_folder, the_world

@@ -18,11 +18,11 @@ from rich.console import Console
 
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.cli.commands.status.status import Look
-from keyquorum.cli.commands.status.view import away, view
 from keyquorum.admin.status.verified_epochs import VerifiedEpochs
 from keyquorum.aio import AsyncClient
 from keyquorum.cli import run
+from keyquorum.cli.commands.status.status import Look
+from keyquorum.cli.commands.status.view import away, view
 from keyquorum.sync import Client, connect
 from keyquorum_core.ceremony.plan import PLAN_TYPE
 from keyquorum_core.crypto.signing import sign_many

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.ui import output
 from keyquorum.cli.commands.data.seal import IdentityOption
+from keyquorum.cli.ui import output
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
 

@@ -30,8 +30,8 @@ def create(
     A passphrase encrypts the private keys. Existing files are never replaced. If you give the passphrase in a file or
     a variable, the command asks nothing, and the copy is NAME.kqrecovery beside the key file.
     """
-    from keyquorum.cli.commands.recovery_dialogue import has_terminal, offer_copy
     from keyquorum.admin.recovery_copies.writing import CopyWriter
+    from keyquorum.cli.commands.recovery_dialogue import has_terminal, offer_copy
     from keyquorum.cluster.files.keyfiles import create_keys
 
     key_file = out / f"{name}.key.json"
@@ -73,8 +73,8 @@ def backup(
     Your passphrase opens the copy. In a terminal, the command also shows a recovery code, which opens the copy if you
     forget the passphrase. It replaces only an earlier copy of the same keys, whose code stays valid.
     """
-    from keyquorum.cli.commands.recovery_dialogue import has_terminal, make_copy
     from keyquorum.admin.recovery_copies.writing import CopyWriter
+    from keyquorum.cli.commands.recovery_dialogue import has_terminal, make_copy
     from keyquorum.cluster.files.keyfiles import passphrase_for
     from keyquorum.cluster.profile import load_profile
 

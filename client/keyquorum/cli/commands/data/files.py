@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.cli.commands.data import store
 from keyquorum.cli.ui import output, pipes, shorthand
 from keyquorum.cli.ui.bars import bars
-from keyquorum.cli.commands.data import store
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:

@@ -174,8 +174,8 @@ def show_order(order: bytes, signed: list[str] | None, as_json: bool) -> None:
     """Prints everything that an order decides. ``signed`` names operators known to have signed it."""
     import json
 
-    from keyquorum.cli.commands.keys.key import policy_rows
     from keyquorum.admin.keys.orders import peek_order
+    from keyquorum.cli.commands.keys.key import policy_rows
     from keyquorum_core.ceremony.states import PLAN_LIFETIME
 
     plan = peek_order(order)

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from keyquorum.cli.commands.jobs import result_output
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
-from keyquorum.cli.commands.jobs import result_output
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, printable
 from keyquorum_runtime.terminal import durations
 from keyquorum_runtime.terminal.durations import duration_option

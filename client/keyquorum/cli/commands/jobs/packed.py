@@ -12,11 +12,11 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.ui import output
-from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.commands.data.seal import IdentityOption, OperatorsOption, OutOption, ToOption, offline
 from keyquorum.cli.commands.jobs import result_output
 from keyquorum.cli.commands.jobs.job import TimeoutOption
+from keyquorum.cli.ui import output
+from keyquorum.cli.ui.bars import bars
 
 PackedArgument = Annotated[Path, typer.Argument(metavar="JOB", help="A file from 'job pack'.")]
 JobKeyOption = Annotated[

@@ -223,6 +223,7 @@ def show(
 
 def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_json: bool) -> None:
     from keyquorum.admin.documents.lineage import Lineage
+    from keyquorum.admin.revocations.lists import open_revocations, successor
     from keyquorum.cli.commands.revocations.unentered_lists import (
         can_follow,
         newest_held,
@@ -231,7 +232,6 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         show_left_out,
         unentered,
     )
-    from keyquorum.admin.revocations.lists import open_revocations, successor
     from keyquorum.cluster.change_outcomes import in_words
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum.cluster.profile import load_profile

@@ -11,9 +11,9 @@ from dataclasses import replace
 import typer
 
 from keyquorum.admin.documents.lineage import Lineage, is_too_late, on_its_way
-from keyquorum.cli.commands.proposals.inbox import show_changes
 from keyquorum.admin.proposals.items import MAX_SKIP, OperatorView
 from keyquorum.admin.revocations.lists import HeldRevocations
+from keyquorum.cli.commands.proposals.inbox import show_changes
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.joining.register import MAX_AHEAD

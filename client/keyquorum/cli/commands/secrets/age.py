@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.commands.secrets.secret import ClassificationOption, ExportOption
+from keyquorum.cli.ui import output, shorthand
 
 
 def recipient(

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
+from keyquorum.cli.commands.sharing.grant_limits import output_limit
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.lists import by_name, words
-from keyquorum.cli.commands.sharing.grant_limits import output_limit
 
 
 def create(

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.cli.commands.sharing.grant_limits import output_limit
 from keyquorum.cli.ui import output, shorthand
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.lists import by_name
-from keyquorum.cli.commands.sharing.grant_limits import output_limit
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
