@@ -18,7 +18,6 @@ encrypted results with a signed statement.
 - ``leftovers``: cleans the scratch folder of a worker that has ended
 - ``machine``: this machine's GPUs, CPUs and memory
 - ``stopping``: ends the worker on signals
-- ``legacy``: what differs in a cluster without a minimum cluster version
 - ``data``: fetches and decrypts data sets
 - ``jobs``: runs jobs
 - ``sharing``: holds results for the review of a data set's owner

@@ -63,7 +63,9 @@ _FOUNDATIONS = (
         "Which machine and job is acceptable? Skip the vendors that you do not use",
         "core/attestation core/policy core/job",
     ),
-    Part("What differs without a minimum cluster version? Begin at `protocol_of`", "core/legacy custodian/legacy"),
+    Part(
+        "What differs without a minimum cluster version? Begin at `protocol_of`", "core/migration custodian/migration"
+    ),
     Part(
         "What is stored on disk, and who can call the custodian?", "custodian/keystore custodian/node custodian/server"
     ),

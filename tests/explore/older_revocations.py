@@ -23,12 +23,12 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.legacy.revocation_lists import OPERATORS_COVERED
+from keyquorum_core.migration.revocation_lists import OPERATORS_COVERED
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.decide.documents import DocumentSource
 from keyquorum_custodian.keystore.restore_state import RestoreRecord, RestoreState
-from keyquorum_custodian.legacy.older_list import OlderList
+from keyquorum_custodian.migration.older_list import OlderList
 from keyquorum_custodian.trust import bulletins
 
 ALICE, OTHER, CLUSTER_ID, NOW = "a" * 64, "b" * 64, "c" * 64, 1_800_000_000

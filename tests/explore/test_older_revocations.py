@@ -16,7 +16,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.keystore.restore_state import RestoreState
-from keyquorum_custodian.legacy.older_list import OlderList
+from keyquorum_custodian.migration.older_list import OlderList
 from keyquorum_custodian.trust.bulletins import Bulletins
 from tests.explore.older_revocations import WAITING, Search, broken, stand_in
 from tests.support.custodian import THREE

@@ -11,8 +11,8 @@ from keyquorum_core.changes.transfers import Acceptance, OwnerTransfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
-from keyquorum_core.legacy.epoch_lists import OldEpochs
-from keyquorum_core.legacy.revocation_lists import RevocationList
+from keyquorum_core.migration.epoch_lists import OldEpochs
+from keyquorum_core.migration.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
 from keyquorum_runtime.readiness.verdicts import ReleaseDryRun
 from tests.fuzz.target import Target

@@ -10,7 +10,7 @@ from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
-from keyquorum_custodian.legacy.older_list import OlderList
+from keyquorum_custodian.migration.older_list import OlderList
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1.custodian_pb2 import RevokeRequest
 from keyquorum_protos.v1.custodian_pb2_grpc import CustodianStub

@@ -6,7 +6,7 @@ import pytest
 
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
-from keyquorum_core.legacy.signed_notices import sign_notice
+from keyquorum_core.migration.signed_notices import sign_notice
 from keyquorum_core.operators.roster import RELEASE
 from tests.support.bed.clock import Clock
 from tests.support.ceremonies import Make, derived, refused

@@ -14,7 +14,7 @@ from keyquorum_core.changes.epochs import EpochRange
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, OldEpochs, old_epoch, old_key
+from keyquorum_core.migration.epoch_lists import HELD, IMPORTED, KIND, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_custodian.server.calls import description

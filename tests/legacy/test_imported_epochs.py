@@ -26,7 +26,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
 from keyquorum_custodian.decide.ceremonies.making import check_making
-from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.migration.old_epochs import OlderEpochs
 from keyquorum_protos.v1.coordinator_pb2 import ListKeysResponse
 from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
 from tests.support.bed.cluster import (

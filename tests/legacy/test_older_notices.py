@@ -15,7 +15,7 @@ from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
-from keyquorum_core.legacy.signed_notices import sign_notice
+from keyquorum_core.migration.signed_notices import sign_notice
 from tests.support.bed.cluster import scene
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.keys.epochs import DAY, by_policy

@@ -6,7 +6,7 @@ from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
-from keyquorum_core.legacy.revocation_lists import revoked
+from keyquorum_core.migration.revocation_lists import revoked
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from tests.support import ceremonies

@@ -16,10 +16,10 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import data_notice as notices
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
-from keyquorum_core.legacy.signed_notices import sign_notice
+from keyquorum_core.migration.signed_notices import sign_notice
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import REVOCATIONS, Revocations
-from keyquorum_custodian.legacy import revoked_grants
+from keyquorum_custodian.migration import revoked_grants
 from keyquorum_custodian.trust.data_notices import RegisteredOwner, dependents
 from tests.support.bed.clock import START, Clock
 from tests.support.ceremonies import Destroy, Make, refused

@@ -15,7 +15,7 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import CeremonyKind, CeremonyStep
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import RELEASE
-from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.migration.old_epochs import OlderEpochs
 from tests.support.bed.cluster import (
     ABOUT,
     awaited_keys,

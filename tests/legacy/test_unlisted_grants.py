@@ -8,7 +8,7 @@ import pytest
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.legacy.revocation_lists import COVERED, judge_list
+from keyquorum_core.migration.revocation_lists import COVERED, judge_list
 from tests.support.bed.clock import START
 from tests.support.legacy.older_grants import scene
 from tests.support.rights.owners_changes import lying_list

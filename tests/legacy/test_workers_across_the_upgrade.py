@@ -16,7 +16,7 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
-from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.migration.old_epochs import OlderEpochs
 from keyquorum_gpu_worker.cluster.epochs import _is_real, confirm, rules_of
 from keyquorum_gpu_worker.services.leasing import Leasing
 from keyquorum_protos.v1 import coordinator_pb2 as pb

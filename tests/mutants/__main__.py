@@ -26,11 +26,11 @@ TARGETS = (
     "keyquorum_custodian.ceremonies",
     # the acceptance of changes
     "keyquorum_core.changes",
-    "keyquorum_core.legacy.epoch_lists",
-    "keyquorum_core.legacy.revocation_lists",
+    "keyquorum_core.migration.epoch_lists",
+    "keyquorum_core.migration.revocation_lists",
     "keyquorum_custodian.transitions",
     "keyquorum_custodian.trust",
-    "keyquorum_custodian.legacy",
+    "keyquorum_custodian.migration",
     # the verification of results
     "keyquorum.jobs.outcomes.results",
     "keyquorum.jobs.outcomes.verify",

@@ -19,7 +19,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.legacy.revocation_lists import revoked
+from keyquorum_core.migration.revocation_lists import revoked
 
 
 @dataclass(frozen=True, slots=True)

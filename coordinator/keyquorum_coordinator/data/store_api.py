@@ -16,7 +16,7 @@ from keyquorum_coordinator.data.blocks import Blocks
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED
 from keyquorum_coordinator.jobs.stored.store import JobStore
-from keyquorum_coordinator.legacy.header_copies import delete_header_copies
+from keyquorum_coordinator.migration.header_copies import delete_header_copies
 from keyquorum_coordinator.services import store
 from keyquorum_coordinator.sharing.grants import may_decrypt
 from keyquorum_coordinator.storage.index import durable_objects

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.authority import Authority
 from keyquorum_coordinator.ledger.sequencer import Sequencer
-from keyquorum_coordinator.legacy.header_copies import adopt_header_copies
+from keyquorum_coordinator.migration.header_copies import adopt_header_copies
 from keyquorum_coordinator.rebuilding import losses
 from keyquorum_coordinator.rebuilding.checks import RecordChecks
 from keyquorum_coordinator.rebuilding.data_sets import CiphertextNeededError, Evidence, LedgerNeededError

@@ -20,8 +20,8 @@ from keyquorum_coordinator.admin.drills import store as drill_store
 from keyquorum_coordinator.api.tunnels import CARRY
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
 from keyquorum_coordinator.jobs.channels.service import listen_for_users
-from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
 from keyquorum_coordinator.metrics import SCRAPE_SECONDS
+from keyquorum_coordinator.migration.unrecorded_changes import note_first_start
 from keyquorum_coordinator.server.listener import call_limits, open_listener
 from keyquorum_coordinator.server.parts import CoordinatorParts
 from keyquorum_coordinator.server.upkeep import loops

@@ -45,7 +45,7 @@ from keyquorum_core.encoding.record_fields import (
 )
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.legacy.epoch_lists import old_key
+from keyquorum_core.migration.epoch_lists import old_key
 from keyquorum_core.operators.bulletin import Bulletin, verify_bulletin
 
 if TYPE_CHECKING:

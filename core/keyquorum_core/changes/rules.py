@@ -27,7 +27,7 @@ from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.entries.types import ChangeEntry
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_core.legacy import epoch_lists, revocation_lists
+from keyquorum_core.migration import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import (
     CHANGE_TYPE,
     MAX_BULLETIN_ENVELOPE,

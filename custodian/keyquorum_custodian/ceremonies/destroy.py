@@ -27,7 +27,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan, check_date
 from keyquorum_core.ceremony.states import CeremonyState, CeremonyStep
 from keyquorum_core.changes.epochs import Erasure
 from keyquorum_core.errors import KeyquorumError, StateError
-from keyquorum_core.legacy.epoch_lists import ImportedEpoch, old_epoch
+from keyquorum_core.migration.epoch_lists import ImportedEpoch, old_epoch
 from keyquorum_custodian.ceremonies.context import CeremonyContext, wrong_state
 from keyquorum_custodian.decide.ceremonies.destroying import was_stopped
 from keyquorum_custodian.decide.records import DESTROYED, CeremonyRecordRow

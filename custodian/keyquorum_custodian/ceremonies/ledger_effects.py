@@ -16,7 +16,7 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER
-from keyquorum_core.legacy import epoch_lists
+from keyquorum_core.migration import epoch_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.ceremonies.destroy import DestroyParticipant

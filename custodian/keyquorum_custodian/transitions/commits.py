@@ -20,7 +20,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.ledger.vouchers import DECIDED, Vouchers
-from keyquorum_custodian.legacy.upgrade import roster_before, served_before
+from keyquorum_custodian.migration.upgrade import roster_before, served_before
 from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_custodian.transitions.rosters import has_signed_handover
 from keyquorum_custodian.transitions.successor_ledger import SuccessorLedger

@@ -23,7 +23,7 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.legacy import epoch_lists
+from keyquorum_core.migration import epoch_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import REVOCATIONS

@@ -20,7 +20,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
-from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.migration import revocation_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.cluster.connection import CoordinatorLink

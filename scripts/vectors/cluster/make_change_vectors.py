@@ -13,7 +13,7 @@ from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.migration import revocation_lists
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster, sign_roster
 from scripts.vectors.cluster.make_succession_vectors import CUSTODIANS, PEM, YEAR, custodian, people

@@ -18,7 +18,7 @@ from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
-from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs, old_epoch, old_key
+from keyquorum_core.migration.epoch_lists import IMPORTED, KIND, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST, owned

@@ -8,7 +8,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import Reason
-from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs
+from keyquorum_core.migration.epoch_lists import IMPORTED, KIND, OldEpochs
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from tests.support.bed.committee import found_committee

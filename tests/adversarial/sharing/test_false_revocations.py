@@ -10,7 +10,7 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.legacy.revocation_lists import revoked
+from keyquorum_core.migration.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from tests.support.ceremonies import refused
@@ -107,7 +107,7 @@ def test_a_revocation_for_another_cluster_ends_no_grant(scene):
 
 
 def test_the_last_revocation_within_the_quota_can_be_repeated(scene, monkeypatch):
-    monkeypatch.setattr("keyquorum_custodian.legacy.revoked_grants._MAX_REVOKED", 1)
+    monkeypatch.setattr("keyquorum_custodian.migration.revoked_grants._MAX_REVOKED", 1)
     grant = scene.grant()
     refused(Reason.LEDGER_UNWITNESSED, revoke_as_before, scene, grant)
     settle(scene.committee)

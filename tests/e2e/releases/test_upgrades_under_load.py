@@ -18,7 +18,7 @@ from keyquorum.aio import AsyncClient
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.migration import revocation_lists
 from tests.support import releases
 from tests.support.agents import Agent
 from tests.support.cluster import Running, eventually

@@ -21,7 +21,7 @@ from keyquorum_core.changes import rules
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, sign_many
 from keyquorum_core.encoding.record_fields import write_members
-from keyquorum_core.legacy import epoch_lists
+from keyquorum_core.migration import epoch_lists
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_custodian.ledger import changes

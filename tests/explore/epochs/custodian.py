@@ -23,7 +23,7 @@ from keyquorum_core.changes.epochs import erasure_of
 from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.changes.statement import LedgerStatement, Question
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.legacy.epoch_lists import OldEpochs
+from keyquorum_core.migration.epoch_lists import OldEpochs
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.ceremonies import ledger_effects
 from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
@@ -42,7 +42,7 @@ from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger import changes as ledger
 from keyquorum_custodian.ledger.changes import LedgerChanges
-from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.migration.old_epochs import OlderEpochs
 from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.server.calls import description, statements
 from tests.explore.epochs.cluster import KEY, NOW, SEED, Cluster, Epoch

@@ -11,11 +11,11 @@ from keyquorum.admin.keys.outcomes import NewEpoch
 from keyquorum.cluster import held_epochs, keys
 from keyquorum.cluster.held_epochs import EpochListings
 from keyquorum_core.changes import agreement, epochs
-from keyquorum_core.legacy import epoch_lists
+from keyquorum_core.migration import epoch_lists
 from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
 from keyquorum_custodian.ceremonies.make import MakeParticipant
 from keyquorum_custodian.decide.ceremonies import making as make_checks
-from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.migration.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
 from tests.explore.epochs.client import Memory
 from tests.explore.epochs.custodian import Custodians

@@ -15,8 +15,8 @@ from keyquorum_core.ceremony.checks import check_present, check_signers
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.legacy import epoch_lists
-from keyquorum_core.legacy.epoch_lists import HELD
+from keyquorum_core.migration import epoch_lists
+from keyquorum_core.migration.epoch_lists import HELD
 from tests.explore.epochs.cluster import KEY, Cluster, Epoch
 from tests.explore.epochs.custodian import Custodians, Disk, Log
 

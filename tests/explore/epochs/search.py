@@ -14,7 +14,7 @@ from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.changes.agreement import ChangeOutcome
 from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.changes.statement import Question
-from keyquorum_core.legacy.epoch_lists import IMPORTED, old_epoch, old_key
+from keyquorum_core.migration.epoch_lists import IMPORTED, old_epoch, old_key
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.decide.records import DESTROYED
 from tests.explore.epochs.client import Client, Conclusions, Memory, Shown

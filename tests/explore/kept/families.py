@@ -22,7 +22,7 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.joining.documents import ADMITTED
-from keyquorum_core.legacy import epoch_lists, revocation_lists
+from keyquorum_core.migration import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import NOTHING

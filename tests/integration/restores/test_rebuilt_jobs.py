@@ -13,7 +13,7 @@ from sqlalchemy import delete, update
 
 from keyquorum_coordinator.backup import databases
 from keyquorum_coordinator.backup.file import RowEntry
-from keyquorum_coordinator.legacy.unrecorded_changes import note_first_start
+from keyquorum_coordinator.migration.unrecorded_changes import note_first_start
 from keyquorum_coordinator.rebuilding.losses import find_missing
 from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_coordinator.storage.index.tables import RecordRow

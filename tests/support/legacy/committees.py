@@ -7,7 +7,7 @@ import pytest
 from keyquorum_coordinator.ledger.changes import ChangeRecorder
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.legacy.epoch_lists import KIND
+from keyquorum_core.migration.epoch_lists import KIND
 from tests.support.bed.clock import Clock
 from tests.support.custodian import build_committee
 from tests.support.scenes.changes import let_ledger_decide

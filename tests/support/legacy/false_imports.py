@@ -1,7 +1,7 @@
 """Lists of older epochs that the replaced keys of custodians have signed."""
 
 from keyquorum_core.encoding.record_fields import write_members
-from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs
+from keyquorum_core.migration.epoch_lists import IMPORTED, KIND, OldEpochs
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.ceremonies import certificate_of
 from tests.support.renewing import renew

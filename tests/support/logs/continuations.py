@@ -11,7 +11,7 @@ from keyquorum_core.changes.owners import Withdrawal
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.legacy.epoch_lists import old_key
+from keyquorum_core.migration.epoch_lists import old_key
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_protos.v1.coordinator_pb2 import Key

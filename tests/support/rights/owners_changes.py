@@ -10,7 +10,7 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.encoding.record_fields import write_members
-from keyquorum_core.legacy.revocation_lists import RevocationList
+from keyquorum_core.migration.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from tests.support.custodian import THREE
 from tests.support.data_sets import Scene as DataScene

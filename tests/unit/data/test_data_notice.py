@@ -15,7 +15,7 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelop
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job import data_notice as notices
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
-from keyquorum_core.legacy.signed_notices import NOTICE_TYPE
+from keyquorum_core.migration.signed_notices import NOTICE_TYPE
 from keyquorum_custodian.trust.data_notices import RegisteredOwner, dependents
 from tests.support.bed.clock import Clock
 from tests.support.bed.committee import found_committee

@@ -21,8 +21,8 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import peek_payload, sign_many
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, SLOTS_PREFIX, DataNotice
-from keyquorum_core.legacy.epoch_lists import OldEpochs
-from keyquorum_core.legacy.revocation_lists import RevocationList
+from keyquorum_core.migration.epoch_lists import OldEpochs
+from keyquorum_core.migration.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_custodian.decide.transitions.facts import Voters

@@ -107,7 +107,7 @@ def test_the_product_works_without_the_old_names() -> None:
     """Without the tables, an old path in the source fails to import. mypy finds those inside functions."""
     python("""
 import importlib, pkgutil, sys
-from keyquorum_core.legacy import old_names
+from keyquorum_core.migration import old_names
 old_names.keep = lambda modules, names: None
 sys.meta_path.remove(old_names._FINDER)
 for root in ("", "_core", "_runtime", "_custodian", "_coordinator", "_gpu_worker", "_admission", "_local"):

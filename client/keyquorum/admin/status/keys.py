@@ -26,7 +26,7 @@ from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import ROSTER, UPGRADED
 from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
-from keyquorum_core.legacy.epoch_lists import IMPORTED, old_key
+from keyquorum_core.migration.epoch_lists import IMPORTED, old_key
 from keyquorum_core.operators.previous_rules import previous_rules
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb

@@ -36,7 +36,7 @@ from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import CeremonyKind
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError, failure
-from keyquorum_core.legacy.signed_notices import lost_keepers
+from keyquorum_core.migration.signed_notices import lost_keepers
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.system.logs import logger

@@ -17,7 +17,7 @@ from keyquorum_core.changes.cancellations import CeremonyEnding, ceremony_topic
 from keyquorum_core.changes.epochs import EpochRange, key_topic
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.legacy.epoch_lists import old_epoch, old_key
+from keyquorum_core.migration.epoch_lists import old_epoch, old_key
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_core.quorum import Quorum

@@ -15,7 +15,7 @@ from functools import partial
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, check_order, check_plan
 from keyquorum_core.changes.epochs import Erasure, epoch_topic
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.legacy.signed_notices import lost_keepers
+from keyquorum_core.migration.signed_notices import lost_keepers
 from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.records import DESTROYED, EpochRow

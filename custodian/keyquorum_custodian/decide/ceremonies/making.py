@@ -29,7 +29,7 @@ from keyquorum_core.changes.statement import MAX_ATTACHED
 from keyquorum_core.crypto.hpke import check_suite
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.legacy.epoch_lists import old_key
+from keyquorum_core.migration.epoch_lists import old_key
 from keyquorum_custodian.decide.ceremonies.context import CeremonyFacts
 from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 

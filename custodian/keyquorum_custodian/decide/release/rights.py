@@ -40,7 +40,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
-from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.migration import revocation_lists
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.owners.control import NameControl

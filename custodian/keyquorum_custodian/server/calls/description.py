@@ -17,7 +17,7 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED
+from keyquorum_core.migration.epoch_lists import HELD, IMPORTED
 from keyquorum_core.policy.bundle import POLICY_KIND, policy_kind
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__

@@ -14,7 +14,7 @@ from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED, KIND, MAX_LISTED, OldEpochs, old_epoch, old_key
+from keyquorum_core.migration.epoch_lists import HELD, IMPORTED, KIND, MAX_LISTED, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_custodian.decide.records import DESTROYED, EpochWithSeeds
 from keyquorum_custodian.decide.views import Sources

@@ -2,7 +2,7 @@
 
 A custodian that is new or restored may have missed such revocations, and the coordinator could hide them. So its list
 covers only grants that are younger than the list. Once the ledger decides, the custodian offers its list as a change
-(:mod:`keyquorum_core.legacy.revocation_lists`).
+(:mod:`keyquorum_core.migration.revocation_lists`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from keyquorum_core.changes.topics import UPGRADED
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.record_fields import write_members
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.legacy.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked, revoked_at
+from keyquorum_core.migration.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked, revoked_at
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.times import moment
 from keyquorum_custodian.decide.owners.control import NameControl

@@ -11,7 +11,7 @@ from typing import Final
 
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.legacy.revocation_lists import OPERATORS_COVERED
+from keyquorum_core.migration.revocation_lists import OPERATORS_COVERED
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
