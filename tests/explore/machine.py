@@ -103,7 +103,7 @@ class Machine:
         store._db.deserialize(image)
         node.restore_state.change(RestoreState(store).mark)
         node.epochs._held.clear()
-        certificates = node.ceremonies._seat.certificates
+        certificates = node.ceremonies._context.certificates
         for row in store.epochs():
             if row.state != DESTROYED and (row.key_id, row.epoch) not in node.restore_state.withheld:
                 node.epochs.add(load_epoch(store, row, self.name, certificates), int(node.clock()))
@@ -141,7 +141,7 @@ def repeatable() -> Iterator[None]:
     signed: dict[tuple[str, str, bytes], bytes] = {}
 
     def make_key_once(self: MakeParticipant, plan: Any) -> Any:
-        where = (self._seat.me, plan.digest)
+        where = (self._context.me, plan.digest)
         if where not in made:
             made[where] = make_key(self, plan)
         return made[where]

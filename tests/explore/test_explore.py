@@ -144,7 +144,7 @@ def test_no_order_of_losses_and_returns_breaks_a_promise(committee, made_after, 
 
 def test_without_signed_numbers_it_finds_an_epoch_made_twice(committee, monkeypatch):
     """A custodian that was told to cancel goes on to sign another certificate for the same epoch number."""
-    monkeypatch.setattr(make_checks, "_check_number", lambda seat, plan, newest: None)
+    monkeypatch.setattr(make_checks, "_check_number", lambda context, plan, newest: None)
     monkeypatch.setattr(SeedRecords, "sign_epoch", SeedRecords.take_epoch)
     with pytest.raises(Violation, match="epoch 2 was made 2 times"):
         search(committee, (2, 2)).run()
@@ -154,19 +154,19 @@ def test_without_checks_of_repeated_messages_it_finds_seeds_given_to_a_stranger(
     """A co-holder that has already given its seeds gives them again, to the custodian that the current roster names."""
 
     async def give(self, ceremony_id, request):
-        seat, row = self._seat, self._seat.row(ceremony_id)
-        plan = CeremonyPlan.parse(row.plan) if row.state is Stage.GIVEN else seat.plan(row, Stage.GIVEN)
+        context, row = self._context, self._context.row(ceremony_id)
+        plan = CeremonyPlan.parse(row.plan) if row.state is Stage.GIVEN else context.plan(row, Stage.GIVEN)
         to = self._open_request(plan, request)
-        seeds = seat.keystore.held_seeds(seat.keystore.epoch(plan.key_id, plan.epoch))
+        seeds = context.keystore.held_seeds(context.keystore.epoch(plan.key_id, plan.epoch))
         if row.state is not Stage.GIVEN:
-            with seat.keystore.transaction():
-                seat.keystore.move_ceremony(ceremony_id, Stage.GIVEN, seat.now())
+            with context.keystore.transaction():
+                context.keystore.move_ceremony(ceremony_id, Stage.GIVEN, context.now())
         return self._gift(plan, plain(seeds), to)
 
     check = Steps._check_step
 
     async def check_first_time_only(self, row, *others):
-        return self._seat if row.state is Stage.GIVEN else await check(self, row, *others)
+        return self._context if row.state is Stage.GIVEN else await check(self, row, *others)
 
     monkeypatch.setattr(RebuildParticipant, "give", give)
     monkeypatch.setattr(Steps, "_check_step", check_first_time_only)

@@ -76,7 +76,7 @@ def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
 @pytest.mark.parametrize(
     ("promise", "edit"),
     [
-        (notices.ERASED, (DestroyParticipant.carry_out, "was_stopped(seat, erasure)", "False")),
+        (notices.ERASED, (DestroyParticipant.carry_out, "was_stopped(context, erasure)", "False")),
         (notices.ERASED, (RetainedChanges.keep, "self._overtaken(earlier)", "()")),
         (notices.ERASED, (RetainedChanges.keep, "!= owners.Notice.KIND", "!= 0")),
         (notices.FORGOTTEN, (LedgerEffects._store, "index < log.keys_followed", "False")),

@@ -257,9 +257,9 @@ def public_values() -> list[tuple[int, bytes]]:
 
 
 def admission_review(data: bytes) -> object:
-    """Every seat must answer any bytes. If it could not parse them, raise the typed error from its denial."""
-    for seat in Webhook:
-        given = admission.ask(seat, data)
+    """Every webhook must answer any bytes. If it could not parse them, raise the typed error from its denial."""
+    for webhook in Webhook:
+        given = admission.ask(webhook, data)
         assert given.document["response"]["allowed"] is (given.outcome in ("allowed", "patched"))
         if given.error is not None:
             raise given.error

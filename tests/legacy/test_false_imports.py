@@ -330,7 +330,7 @@ ENTRY = f"key-2/2/{'a' * 64}"
 def test_a_kept_import_hides_no_newest_epoch(committee):
     node = import_beside_a_fork(committee, (ENTRY, f"key-2/9/{'b' * 64}"), (ENTRY, ENTRY))
     assert node.changes.restricting(old_key("key-2"))[-1].value == "9"
-    assert node.ceremonies._seat.imported("key-2") == 2
+    assert node.ceremonies._context.imported("key-2") == 2
 
 
 def test_a_kept_import_confirms_no_epoch_that_the_log_has_a_later_one_of(committee):
@@ -384,4 +384,4 @@ def test_a_kept_certificate_hides_no_first_epoch_of_the_log(committee):
     vouch(committee, ["ch-1"], log=fork)
     committee.ledger.enter(in_log.certificate)
     continue_with(committee, committee.ledger.contents)
-    assert committee.nodes["ch-1"].ceremonies._seat.span("key-1") == EpochRange(2, 3)
+    assert committee.nodes["ch-1"].ceremonies._context.span("key-1") == EpochRange(2, 3)

@@ -247,11 +247,11 @@ async def test_one_operator_cannot_replace_an_imported_epoch_whose_policy_a_cust
     await next_roster(older, oldest_release=RELEASE)
     never_got(older, "key-1", 2)
     plan = dataclasses.replace(await older.plan(CeremonyKind.ROTATE), kind=CeremonyKind.GENERATE)
-    seat = older.committee.nodes["ch-1"].ceremonies._seat
-    await check_making(seat, plan, ["olga"])
-    await fails(Reason.KEY_STATE, check_making(seat, plan, []))
-    await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, kind=CeremonyKind.ROTATE), ["olga"]))
-    await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, certificate="ab" * 32), ["olga"]))
+    context = older.committee.nodes["ch-1"].ceremonies._context
+    await check_making(context, plan, ["olga"])
+    await fails(Reason.KEY_STATE, check_making(context, plan, []))
+    await fails(Reason.KEY_STATE, check_making(context, dataclasses.replace(plan, kind=CeremonyKind.ROTATE), ["olga"]))
+    await fails(Reason.KEY_STATE, check_making(context, dataclasses.replace(plan, certificate="ab" * 32), ["olga"]))
 
 
 async def test_an_erasure_that_reached_only_one_custodian_before_the_upgrade_does_not_count(older, monkeypatch):
@@ -259,7 +259,7 @@ async def test_an_erasure_that_reached_only_one_custodian_before_the_upgrade_doe
     await older.run(await older.plan(CeremonyKind.ROTATE))
     erased, liar = older.committee.nodes["ch-1"], "no-1"
     erased.epochs.remove("key-1", 1)
-    DestroyParticipant(erased.ceremonies._seat)._erase("key-1", 1, None)
+    DestroyParticipant(erased.ceremonies._context)._erase("key-1", 1, None)
     await next_roster(older, oldest_release=RELEASE)
     async with connect(older) as client:
         with (

@@ -50,14 +50,14 @@ async def test_a_custodian_that_was_away_is_given_the_present_version(running: R
     assert list(problems) == [first.id]
     assert "UNAVAILABLE" in problems[first.id]
     first.behaviour.revoke_error = None
-    await running.server.withdrawals.relay_once()
+    await running.server.revocations.relay_once()
     assert set(has(running).values()) == {1}
     # A custodian that lost the document says so when it describes itself, and gets it again.
     first.revocations = (0, "")
     await running.server.fanout.links[first.id].probe()
-    await running.server.withdrawals.relay_once()
+    await running.server.revocations.relay_once()
     assert set(has(running).values()) == {1}
-    assert not running.server.withdrawals.problems
+    assert not running.server.revocations.problems
 
 
 async def test_a_custodian_with_a_newer_version_is_left_alone_and_said(running: Running) -> None:
@@ -84,7 +84,7 @@ async def test_killed_between_storing_and_handing_on_it_goes_on_from_there(runni
         custodian.behaviour.revoke_error = None
     again = await Running.again(running.config, running.committee)
     try:
-        await again.server.withdrawals.relay_once()
+        await again.server.revocations.relay_once()
         assert set(has(again).values()) == {1}
         alice = again.caller("owner", "alice")
         assert (await refusal(alice.jobs.Submit(pb.SubmitRequest(manifest=manifest)))).reason is Reason.REVOKED

@@ -50,9 +50,9 @@ def worker(**changes: object) -> WorkerFacts:
 
 
 def situation(
-    seat: DecidingRole = CUSTODIAN, now: int = NOW, lists: Mapping[str, ControlledList] | None = None, quorum: int = 3
+    role: DecidingRole = CUSTODIAN, now: int = NOW, lists: Mapping[str, ControlledList] | None = None, quorum: int = 3
 ) -> Situation:
-    return Situation(seat, QuorumFacts(quorum, 2), now, lists or {})
+    return Situation(role, QuorumFacts(quorum, 2), now, lists or {})
 
 
 def release(now: int = NOW, logged: bool = True, to: WorkerFacts | None = None, **changes: object) -> PolicyRequest:

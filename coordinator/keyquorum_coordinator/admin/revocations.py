@@ -75,7 +75,7 @@ class RevocationsInForce:
         self,
         database: Database,
         fanout: Fanout,
-        heirs: NameHolders,
+        name_holders: NameHolders,
         jobs: JobStore,
         roster: Roster,
         changes: ChangeRecorder,
@@ -90,8 +90,8 @@ class RevocationsInForce:
         self._roster = roster
         self._changes = changes
         self.authority = authority
-        self.heirs = heirs
-        self.teams = Teams(authority, database, self.heirs, changes.contents)
+        self.name_holders = name_holders
+        self.teams = Teams(authority, database, self.name_holders, changes.contents)
         self._entered = ""
         self._unusable = ""
         """The digest of a list in the ledger that is too large, or signed by former operators."""
@@ -276,7 +276,7 @@ class RevocationsInForce:
     async def check_owner(self, owner: PublicIdentity) -> None:
         """Raises :class:`RefusedError` (``REVOKED``) if this owner is revoked, or the heir that acts for it. Someone
         who has left can still have the owner's profile."""
-        steps = await self.heirs.steps(owner.fingerprint)
+        steps = await self.name_holders.steps(owner.fingerprint)
         await self.check_standing(steps[-1].heir_fingerprint if steps else owner.fingerprint)
 
     async def check_signer(
@@ -289,7 +289,7 @@ class RevocationsInForce:
             await self._follow_ledger(sure=True)
         signer = signer or owner
         await self.check_standing(signer.fingerprint)
-        steps = await self.heirs.steps(owner.fingerprint, sure=sure or signer != owner)
+        steps = await self.name_holders.steps(owner.fingerprint, sure=sure or signer != owner)
         if steps and steps[-1].heir_fingerprint != signer.fingerprint:
             raise retired_error(steps[-1])
         if not steps and signer != owner:
@@ -302,7 +302,7 @@ class RevocationsInForce:
         owner, signer = header.description.owner_identity.fingerprint, header.signer.fingerprint
         if signer == owner or await self.teams.is_of_member(header):
             return
-        if all(each.heir_fingerprint != signer for each in await self.heirs.steps(owner, sure=True)):
+        if all(each.heir_fingerprint != signer for each in await self.name_holders.steps(owner, sure=True)):
             raise RefusedError(Reason.UNKNOWN_OWNER, "a stranger has signed this header", actual=signer)
 
     async def check_deletion(
@@ -319,7 +319,7 @@ class RevocationsInForce:
             peer.delegation.require_action(STORE)
             await self.check_signer(signer)  # the team's list can still name a retired key
             return
-        if signer != owner and await self.heirs.has_name(peer.name, signer.fingerprint):
+        if signer != owner and await self.name_holders.has_name(peer.name, signer.fingerprint):
             owner = signer
         await self.check_signer(owner, signer)
 

@@ -30,12 +30,15 @@ class Acting:
     """The guard's hook."""
 
     def __init__(
-        self, heirs: NameHolders, delegates: DelegateAccess, admit: Callable[[str], Awaitable[None]] | None = None
+        self,
+        name_holders: NameHolders,
+        delegates: DelegateAccess,
+        admit: Callable[[str], Awaitable[None]] | None = None,
     ) -> None:
         """``admit`` gets each method first, and raises while the database would answer it wrongly."""
         self._admit = admit
         self._delegates = delegates
-        self._heirs = heirs
+        self._name_holders = name_holders
 
     async def __call__(
         self, peer: AuthenticatedPeer, name: str, method: str, *, is_open: bool = False
@@ -67,12 +70,12 @@ class Acting:
         check(PRINCIPAL, name, "name to act for")
         if not await self._delegates.is_team(name):
             return False
-        last = await self._heirs.of_name(name)
+        last = await self._name_holders.of_name(name)
         return last is None or last.heir != peer.name
 
     async def _owner(self, peer: AuthenticatedPeer, name: str) -> AuthenticatedPeer:
         check(PRINCIPAL, name, "name to act for")
-        last = await self._heirs.of_name(name, sure=name != peer.name)
+        last = await self._name_holders.of_name(name, sure=name != peer.name)
         if last is not None and last.heir == peer.name:
             return peer if name == peer.name else replace(peer, name=name, actor=peer.name)
         # Any owner could read or change another one's entries.

@@ -56,7 +56,7 @@ class ChangesService(rpc.ChangesServicer):
         fanout: Fanout,
         database: Database,
         clock: Callable[[], float],
-        withdrawals: RevocationsInForce,
+        revocations: RevocationsInForce,
         noticed: Callable[[], None] = lambda: None,
         outlook: DryRunClient | None = None,
         delegated: Callable[[str], None] = lambda owner: None,
@@ -66,8 +66,8 @@ class ChangesService(rpc.ChangesServicer):
         self._requests: dict[str, tuple[int, str]] = {}
         self._delegated = delegated
         self._outlook = outlook
-        self._withdrawals = withdrawals
-        self._check_signer = withdrawals.check_signer
+        self._revocations = revocations
+        self._check_signer = revocations.check_signer
         self._noticed = noticed
         self._changes = changes
         self._fanout = fanout
@@ -87,7 +87,7 @@ class ChangesService(rpc.ChangesServicer):
         if peer.role == "owner":
             return await self._enter_owners(peer, request, question)
         if kind == REVOCATIONS.name:
-            async with self._withdrawals.entering(request.content) as stopped:
+            async with self._revocations.entering(request.content) as stopped:
                 answer = await self._enter(request, question)
             answer.stopped_jobs.extend(job.job_id for job in stopped)
             return answer
@@ -119,7 +119,7 @@ class ChangesService(rpc.ChangesServicer):
             await self._require_covered(peer.delegation, value)
         await self._check_signer(value.identity, value.signer)
         answer = await self._enter(request, question)
-        await self._withdrawals.authority.current()  # the caller's next list must show what this change has ended
+        await self._revocations.authority.current()  # the caller's next list must show what this change has ended
         if isinstance(value, Delegations):
             self._delegated(value.owner)
         if isinstance(value, Approval) and not value.refusal:

@@ -133,7 +133,7 @@ class _Delivery:
                         await self._deliver(document, server)
                         done.add(document.envelope)
             with self._reported("revocations"):  # operators can also send them without the board
-                if (held := await server.withdrawals.document()) and held not in done:
+                if (held := await server.revocations.document()) and held not in done:
                     await asyncio.to_thread(self._board.learn, held)
                     done.add(held)
             while self._board.register is register:
@@ -192,7 +192,7 @@ class _Delivery:
         if document.kind in ("revocations", CEREMONY) and server.confirmation.problem is not None:
             raise server.confirmation.problem.with_traceback(None)
         if document.kind == "revocations":
-            await server.withdrawals.accept(document.envelope)
+            await server.revocations.accept(document.envelope)
         elif document.kind == CEREMONY and not self._board.memory.get(f"ordered {document.digest}"):
             async with aclosing(server.ceremonies.run(document.envelope)) as steps:
                 await anext(steps)  # it is stored now, and continues without a follower

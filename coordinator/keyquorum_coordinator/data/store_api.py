@@ -47,11 +47,11 @@ class DataStoreService(rpc.DataStoreServicer):
         jobs: JobStore,
         objects: ObjectStorage,
         records: RecordWriter,
-        withdrawals: RevocationsInForce,
+        revocations: RevocationsInForce,
         check_epoch: Callable[[DataSetHeader], Awaitable[None]],
         clock: Callable[[], float],
     ) -> None:
-        self._withdrawals = withdrawals
+        self._revocations = revocations
         self._check_epoch = check_epoch
         self._config = config
         self._jobs = jobs
@@ -73,11 +73,11 @@ class DataStoreService(rpc.DataStoreServicer):
         if (delegation := peer_of(context).delegation) is not None:
             delegation.require_data(header)
         may_replace = True
-        if header.signer != about.owner_identity and await self._withdrawals.teams.is_of_member(header):
-            await self._withdrawals.check_owner(about.owner_identity)
+        if header.signer != about.owner_identity and await self._revocations.teams.is_of_member(header):
+            await self._revocations.check_owner(about.owner_identity)
             may_replace = await self._may_still_store(header)
         else:
-            await self._withdrawals.check_signer(about.owner_identity, header.signer)
+            await self._revocations.check_signer(about.owner_identity, header.signer)
         BlockLayout(header.digest, about.body_size)  # checks the size
         await self._free_name(header)
         quota = self._config.max_data_gib_per_owner << 30
@@ -88,7 +88,7 @@ class DataStoreService(rpc.DataStoreServicer):
             partial(catalogue.would_replace, header, request.replaces)
         )
         if is_replacing:
-            await self._withdrawals.check_signer(header.signer, sure=True)  # an heir can have retired too
+            await self._revocations.check_signer(header.signer, sure=True)  # an heir can have retired too
             # A thief of the TLS key could send the header of an old file, which no longer opens.
             await self._check_epoch(header)
         entry = await self._database.write(partial(announce, may_replace=may_replace))
@@ -100,32 +100,32 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def _may_still_store(self, header: DataSetHeader) -> bool:
         """Whether the member who has signed this header may store its data set now."""
-        about, withdrawals = header.description, self._withdrawals
-        team = await withdrawals.teams.of(about.owner, doubted=True)
+        about, revocations = header.description, self._revocations
+        team = await revocations.teams.of(about.owner, doubted=True)
         for each in () if team is None else team.delegations:
             if each.fingerprint == header.signer.fingerprint and STORE in each.actions:
                 with suppress(RefusedError):
                     each.require_in_date(int(self._clock()))
                     each.require_data(header)
-                    await withdrawals.check_signer(header.signer, sure=True)
+                    await revocations.check_signer(header.signer, sure=True)
                     return True
         with suppress(RefusedError):  # it may have become the heir
-            await withdrawals.check_signer(about.owner_identity, header.signer)
+            await revocations.check_signer(about.owner_identity, header.signer)
             return True
         return False
 
     async def _free_name(self, header: DataSetHeader) -> None:
         """If an earlier identity of the owner has a data set with this name, that one keeps only its digest."""
-        about, heirs = header.description, self._withdrawals.heirs
+        about, name_holders = header.description, self._revocations.name_holders
         try:
             other = await self._header(about.owner, about.name)
         except StateError:
             return
         earlier, own = other.description.owner_identity.fingerprint, about.owner_identity.fingerprint
-        if earlier == own or any(each.heir_fingerprint == own for each in await heirs.steps(earlier)):
+        if earlier == own or any(each.heir_fingerprint == own for each in await name_holders.steps(earlier)):
             return
         # Anyone who has the owner's TLS key can make an identity.
-        if await heirs.has_name(about.owner, own):
+        if await name_holders.has_name(about.owner, own):
             await self._database.write(partial(catalogue.unname, other.digest))
 
     async def Get(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
@@ -184,7 +184,7 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def Complete(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
         header = await asyncio.to_thread(DataSetHeader.open, (await self._entry(request.name, context)).header)
-        await self._withdrawals.check_owner(header.description.owner_identity)
+        await self._revocations.check_owner(header.description.owner_identity)
         blocks = await self._own(header.digest, context)
         await blocks.check_complete(bytes.fromhex(header.description.body_sha256))
         await self._database.write(partial(catalogue.mark, header.digest, True))
@@ -197,7 +197,7 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await self._own(request.name, context)
         header = await self._header(peer_of(context).name, blocks.layout.data_set)
         about = header.description
-        await self._withdrawals.check_deletion(
+        await self._revocations.check_deletion(
             request.deletion, DATA_SET, header.digest, peer_of(context), about.owner_identity
         )
         # The entry goes last, so that an interrupted removal can be repeated.
@@ -217,7 +217,7 @@ class DataStoreService(rpc.DataStoreServicer):
         stored = await self._entry(blocks.layout.data_set, context)
         header = await asyncio.to_thread(DataSetHeader.open, stored.header)
         about = header.description
-        await self._withdrawals.check_owner(about.owner_identity)
+        await self._revocations.check_owner(about.owner_identity)
         root = bytes.fromhex(about.body_sha256)
         if stored.complete:
             # Replacing a block with other bytes would delete the data without the owner's signature.

@@ -220,7 +220,7 @@ class CoordinatorPolicy:
         documents = _Documents(
             config.path(config.bulletins), policy_signers(config), config.cluster, database, self._time.now, cluster_id
         )
-        self._seat = PolicyDecisionPoint(
+        self._decision_point = PolicyDecisionPoint(
             SEAT, QuorumFacts.of(quorum), documents, self._time, how_to_install=_HOW_TO_INSTALL
         )
         self._documents = documents
@@ -252,7 +252,7 @@ class CoordinatorPolicy:
 
     def _refusals(self) -> dict[str, str]:
         """For each classification that the policy may permit: why no job with it is admitted, or an empty text."""
-        engine, situation = self._seat.in_force()
+        engine, situation = self._decision_point.in_force()
         if self._foresight is None or self._foresight[0] is not engine:
             self._foresight = engine, Foresight(engine.policies)
         found = dict.fromkeys(named_classifications(engine.policies, ANY)[:MAX_CLASSIFICATIONS], "")
@@ -267,13 +267,13 @@ class CoordinatorPolicy:
     def classifications(self) -> list[str]:
         """The classifications that the policy names. Raises as :meth:`PolicyDecisionPoint.in_force`."""
         with self._lock:
-            engine, _ = self._seat.in_force()
+            engine, _ = self._decision_point.in_force()
         return [name for name in named_classifications(engine.policies, ANY)[:MAX_CLASSIFICATIONS] if name != ANY]
 
     def check_submission(self, job: JobFacts) -> CedarDecision:
         """Decide whether a job may be submitted. Raises as :meth:`PolicyDecisionPoint.decide`, and ``STORAGE``."""
         with self._lock:
-            return self._seat.check_submission(job)
+            return self._decision_point.check_submission(job)
 
 
 def _stamp_of(path: Path) -> Stamp | None:

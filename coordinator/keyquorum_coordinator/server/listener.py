@@ -100,7 +100,7 @@ def _guard(parts: CoordinatorParts, delegates: DelegateAccess, tunnels: TunnelsS
         parts.callers.admit(peer)
         parts.pacer.note_call()
 
-    under_name = Acting(parts.withdrawals.heirs, delegates, parts.catching_up.admit)
+    under_name = Acting(parts.revocations.name_holders, delegates, parts.catching_up.admit)
 
     async def acting(peer: AuthenticatedPeer, name: str, method: str, *, is_open: bool = False) -> AuthenticatedPeer:
         await require_not_removed(parts.database, parts.trust.roster, peer, method)
@@ -141,19 +141,19 @@ def _add_services(parts: CoordinatorParts, server: grpc.aio.Server) -> None:
             parts.fanout,
             parts.database,
             parts.clock,
-            parts.job_requests.withdrawals,
+            parts.job_requests.revocations,
             parts.tending.notices.changed,
             parts.outlook,
-            parts.withdrawals.teams.changed,
+            parts.revocations.teams.changed,
             parts.job_requests.dispatcher.approved,
         ),
         server,
     )
     add_ChannelsServicer_to_server(parts.channels, server)
     add_CollateralServicer_to_server(parts.collateral, server)
-    stocks = Reserves(parts.objects)
-    rpc.add_KeysServicer_to_server(KeysService(parts.job_requests, stocks), server)
-    notices = DataNoticesService(parts.tending.notices, stocks, parts.database, parts.clock)
+    reserves = Reserves(parts.objects)
+    rpc.add_KeysServicer_to_server(KeysService(parts.job_requests, reserves), server)
+    notices = DataNoticesService(parts.tending.notices, reserves, parts.database, parts.clock)
     add_DataNoticesServicer_to_server(notices, server)
     add_ServicesServicer_to_server(AgentsService(parts.job_requests, parts.clock), server)
     add_DataStoreServicer_to_server(
@@ -162,7 +162,7 @@ def _add_services(parts: CoordinatorParts, server: grpc.aio.Server) -> None:
             parts.jobs,
             parts.objects,
             parts.records,
-            parts.withdrawals,
+            parts.revocations,
             partial(_check_epoch, parts),
             parts.clock,
         ),

@@ -62,8 +62,8 @@ class CoordinatorServer(CoordinatorParts):
             await self._start()
 
     async def _start(self) -> None:
-        withdrawals = self.withdrawals
-        delegates = DelegateAccess(withdrawals.teams, self.config, self.trust, withdrawals.check_standing, self.clock)
+        revocations = self.revocations
+        delegates = DelegateAccess(revocations.teams, self.config, self.trust, revocations.check_standing, self.clock)
         await self.set_health()
         server, port = open_listener(self, delegates, self._limits)
         if self.config.workloads_listen:

@@ -64,14 +64,14 @@ class ReviewsService(rpc.ReviewsServicer):
 
     async def PutMailbox(self, request: pb.ReviewDocument, context: _Context) -> pb.ReviewDone:
         mailbox = await asyncio.to_thread(Mailbox.open, request.envelope)
-        await self._job_requests.withdrawals.check_signer(mailbox.identity)
-        me, heirs = peer_of(context).name, self._job_requests.withdrawals.heirs
+        await self._job_requests.revocations.check_signer(mailbox.identity)
+        me, name_holders = peer_of(context).name, self._job_requests.revocations.name_holders
         query = select(MailboxRow.envelope).filter_by(owner=me)
         before = await self._database.read(lambda session: session.scalar(query))
         is_other = before is not None and Mailbox.peek(before).identity != mailbox.identity
         signer = mailbox.identity.fingerprint
         # A thief of the TLS key could replace it by one that every sender refuses.
-        if is_other and await heirs.is_stranger(me, signer):
+        if is_other and await name_holders.is_stranger(me, signer):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"the signer of this key is not {me}", actual=signer)
         row = MailboxRow(owner=me, envelope=request.envelope)
         await self._change(durable_objects.MAILBOX, me, lambda session: session.merge(row))
@@ -92,7 +92,7 @@ class ReviewsService(rpc.ReviewsServicer):
         asked, now = await asyncio.to_thread(GrantRequest.open, request.envelope), int(self._clock())
         if asked.sender != peer_of(context).name:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the request names another sender", actual=asked.sender)
-        await self._job_requests.withdrawals.check_signer(asked.sender_identity)
+        await self._job_requests.revocations.check_signer(asked.sender_identity)
         ended = select(GrantRequestRow.request_id).where(GrantRequestRow.not_after <= now).limit(MAX_KEPT)
         for request_id in await self._database.read(lambda session: list(session.scalars(ended))):
             await self._remove(request_id)
@@ -139,7 +139,7 @@ class ReviewsService(rpc.ReviewsServicer):
         if row is None:
             raise _missing()
         asked = await asyncio.to_thread(GrantRequest.open, row.envelope)
-        await self._job_requests.withdrawals.check_owner(asked.sender_identity)
+        await self._job_requests.revocations.check_owner(asked.sender_identity)
         await self._remove(request.id)
         return pb.ReviewDone()
 
@@ -210,7 +210,7 @@ class ReviewsService(rpc.ReviewsServicer):
             subject, table = asked.digest, update(GrantRequestRow).filter_by(request_id=request.id)
         if me not in await asyncio.to_thread(ReviewDecision.among, [envelope], subject, claimed.to, signers):
             raise RefusedError(Reason.SIGNATURE_MISSING, "this is not your decision about this item")
-        await self._job_requests.withdrawals.check_signer(signers[me])
+        await self._job_requests.revocations.check_signer(signers[me])
         if not claimed.approved and any(
             each.owner == me and each.approved for each in map(ReviewDecision.peek, before)
         ):

@@ -73,10 +73,12 @@ class _Stated[T]:
 class Teams:
     """Methods raise ``NO_QUORUM``. With ``doubted``, they ask again unless the last answer is very recent."""
 
-    def __init__(self, authority: Authority, database: Database, heirs: NameHolders, contents: ChangeContents) -> None:
+    def __init__(
+        self, authority: Authority, database: Database, name_holders: NameHolders, contents: ChangeContents
+    ) -> None:
         self._authority = authority
         self._database = database
-        self._heirs = heirs
+        self._name_holders = name_holders
         self._contents = contents
         self._holders: Cache[str, _Stated[NameHolder]] = Cache(4096)
         self._lists: Cache[tuple[str, str], tuple[int, Delegations | None]] = Cache(4096)
@@ -108,7 +110,7 @@ class Teams:
     async def _holder(self, owner: str, *, doubted: bool) -> NameHolder:
         stated = self._holders.use(owner)
         if stated is None:
-            stated = self._holders[owner] = _Stated(partial(self._heirs.holder_of, owner))
+            stated = self._holders[owner] = _Stated(partial(self._name_holders.holder_of, owner))
         return await stated.get(doubted=doubted)
 
     async def issuers(self, *, doubted: bool = False) -> Issuers:

@@ -1,8 +1,8 @@
 """Policies in Cedar: rules that decide who may submit a job or receive a key (docs/spec/policy.md).
 
-The coordinator and every custodian decide with their own policies. Each of them is called a *seat*.
+The coordinator and every custodian decide with their own policies. Each of them is a *policy decision point*.
 
-- ``decision_point``: makes the decisions of a seat; start reading here
+- ``decision_point``: makes the decisions of one role; start reading here
 - ``facts``: the facts about a job, a worker and so on that policies can use
 - ``requests``: builds the question for each kind of decision
 - ``schema``: the Cedar schema of these questions

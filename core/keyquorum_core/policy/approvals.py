@@ -22,7 +22,7 @@ def with_approvals(request: PolicyRequest, approvals: ApprovalFacts) -> PolicyRe
     return replace(request, context={**request.context, "approvals": approvals.attrs()})
 
 
-def lacking(seat: str, engine: PolicyEngine, request: PolicyRequest, people: Collection[str]) -> RefusedError | None:
+def lacking(role: str, engine: PolicyEngine, request: PolicyRequest, people: Collection[str]) -> RefusedError | None:
     """The error (``APPROVAL``) for a denied request that only lacks approvals. ``people`` could give them.
 
     None if the policies deny the request for another cause, too: no one should be asked in vain."""
@@ -38,7 +38,7 @@ def lacking(seat: str, engine: PolicyEngine, request: PolicyRequest, people: Col
     where = f"--key {request.resource.attrs['key']} --classification {request.resource.attrs['classification']}"
     return RefusedError(
         Reason.APPROVAL,
-        f"{seat} needs approvals, by policy {(forbids or near)[0].id}",
+        f"{role} needs approvals, by policy {(forbids or near)[0].id}",
         expected=_enough(engine, request, names),
         actual=f"approvals of {', '.join(given) if isinstance(given, tuple) and given else 'no one'}",
         next_step="Set KEYQUORUM_REASON and repeat the command: it then asks, and waits. Or ask for a period: "

@@ -2,7 +2,7 @@
 
 The body of a bulletin of kind ``policy`` is ``{"seat", "custodians", "policies"}``. ``seat`` is ``coordinator`` or
 ``custodian``. For custodians, ``custodians`` lists the ids of those that must use the bundle. For the coordinator, it
-is empty. A seat refuses bundles for other seats: the coordinator's rules for accepting a job can be less strict than
+is empty. A role refuses bundles for other roles: the coordinator's rules for accepting a job can be less strict than
 the rules for releasing its key.
 """
 
@@ -28,7 +28,7 @@ MAX_NAMED: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class PolicyBundle:
-    """Policies for one seat, loaded and checked. Create it with :meth:`make` or :meth:`read`.
+    """Policies for one role, loaded and checked. Create it with :meth:`make` or :meth:`read`.
 
     ``files`` has the source text by file name, and ``policies`` the policies in these files.
     """
@@ -40,7 +40,7 @@ class PolicyBundle:
 
     @staticmethod
     def make(seat: str, custodians: tuple[str, ...], files: Mapping[str, str]) -> PolicyBundle:
-        """Load policy files for a seat. Raises :class:`MalformedError` for a wrong seat or invalid policies."""
+        """Load policy files for a role. Raises :class:`MalformedError` for a wrong seat or invalid policies."""
         custodians = tuple(sorted(custodians))
         for each in custodians:
             check(CUSTODIAN_ID, each, "custodian id")
@@ -77,25 +77,25 @@ class PolicyBundle:
             )
         return PolicyBundle.make(seat, custodians, {str(name): str(text) for name, text in members.items()})
 
-    def check_seat(self, seat: DecidingRole) -> None:
-        """Raise :class:`RefusedError` (``POLICY``) if the bundle is for another seat."""
-        ours = self.seat == seat.kind and (seat.kind == "coordinator" or seat.id in self.custodians)
+    def check_role(self, role: DecidingRole) -> None:
+        """Raise :class:`RefusedError` (``POLICY``) if the bundle is for another role."""
+        ours = self.seat == role.kind and (role.kind == "coordinator" or role.id in self.custodians)
         if not ours:
             raise RefusedError(
                 Reason.POLICY,
-                f"this policy bundle is not for {seat}",
-                expected=str(seat),
+                f"this policy bundle is not for {role}",
+                expected=str(role),
                 actual=f"{self.seat} {', '.join(self.custodians)}".strip(),
                 next_step="Ask the policy's signers to sign a bundle for this custodian or coordinator.",
             )
 
 
-def policy_kind(seat: DecidingRole) -> BulletinKind[PolicyEngine]:
-    """The kind of bulletin that contains the policies of ``seat``. Bundles for other seats are refused."""
+def policy_kind(role: DecidingRole) -> BulletinKind[PolicyEngine]:
+    """The kind of bulletin that contains the policies of ``role``. Bundles for other roles are refused."""
 
     def read(bulletin: Bulletin) -> PolicyEngine:
         bundle = PolicyBundle.read(bulletin.body)
-        bundle.check_seat(seat)
+        bundle.check_role(role)
         return PolicyEngine(bundle.policies, bundle_digest=bulletin.digest, bundle_version=bulletin.version)
 
     return BulletinKind(POLICY_KIND, read)

@@ -1,7 +1,7 @@
-"""Makes the decisions of a seat, with its policies and the lists that these read.
+"""Makes the decisions of one role, with its policies and the lists that these read.
 
-A seat is the coordinator or a custodian. Both use this code with their own documents. The role itself receives and
-stores these documents. A seat refuses every request if it has no policies, if its policies or a required list are not
+The role is the coordinator or a custodian. Both use this code with their own documents. The role itself receives and
+stores these documents. It refuses every request if it has no policies, if its policies or a required list are not
 valid at this time, or if its clock was set back.
 """
 
@@ -37,14 +37,14 @@ CLOCK_TOLERANCE: Final = 120
 
 
 class PolicyDocuments(Protocol):
-    """The source of a seat's documents.
+    """The source of a role's documents.
 
     Its methods return None if there never was such a document. They raise :class:`RefusedError` (``EXPIRED`` or
     ``NOT_YET_VALID``) if it is not valid at this time.
     """
 
     def engine(self) -> PolicyEngine | None:
-        """The policies of the seat."""
+        """The policies of the role."""
 
     def list_named(self, name: str) -> ControlledList | None:
         """A controlled list: ``export`` or ``sanctions``."""
@@ -82,26 +82,26 @@ class SteadyTime:
 
 
 class PolicyDecisionPoint:
-    """Decides the requests to one seat. Only one thread may use it.
+    """Decides the requests to one role. Only one thread may use it.
 
     ``how_to_install`` tells an operator how to install a policy. It is shown if there is none.
     """
 
     def __init__(
         self,
-        seat: DecidingRole,
+        role: DecidingRole,
         quorum: QuorumFacts,
         documents: PolicyDocuments,
         time: SteadyTime,
         *,
         how_to_install: str,
     ) -> None:
-        self.seat = seat
+        self.role = role
         self._quorum = quorum
         self._documents = documents
         self._time = time
         self._how_to_install = how_to_install
-        self._situation = Situation(seat, quorum, 0)
+        self._situation = Situation(role, quorum, 0)
         self._last_ceremony: tuple[object, CedarDecision] | None = None
 
     def check_submission(self, job: JobFacts) -> CedarDecision:
@@ -127,7 +127,7 @@ class PolicyDecisionPoint:
         if job.private and {job.classification, EVERY_CLASSIFICATION} & self.in_force()[0].reads_file_names:
             raise RefusedError(
                 Reason.POLICY,
-                f"the policy of {self.seat} reads the names of the job's files, but its manifest is private",
+                f"the policy of {self.role} reads the names of the job's files, but its manifest is private",
                 next_step="If others may read the command, the variables and these names, set `private = false`.",
                 details={"field": "resource.unprepared"},
             )
@@ -151,7 +151,7 @@ class PolicyDecisionPoint:
         # Each step of a ceremony asks again. The same policies, lists, second and question give the same decision.
         asked = self.in_force(), action, key_id, epoch, age_seconds, names, scheduled
         if self._last_ceremony is None or self._last_ceremony[0] != asked:
-            who = custodian_entity(self.seat.id, self.seat.jurisdiction)
+            who = custodian_entity(self.role.id, self.role.jurisdiction)
             key = key_entity(key_id, epoch, age_seconds)
             decision = self.decide(lambda situation: situation.ceremony(action, who, key, names, scheduled=scheduled))
             self._last_ceremony = asked, decision
@@ -189,8 +189,8 @@ class PolicyDecisionPoint:
             decision = engine.decide(request)
             if decision.permitted:
                 return decision
-        wanted = lacking(str(self.seat), engine, request, people) if engine.approvers(request) else None
-        raise wanted or refusal(self.seat, engine.policies, request, decision)
+        wanted = lacking(str(self.role), engine, request, people) if engine.approvers(request) else None
+        raise wanted or refusal(self.role, engine.policies, request, decision)
 
     def in_force(self) -> tuple[PolicyEngine, Situation]:
         """The policies and circumstances of a decision now. Raises as :meth:`decide` if there can be no decision."""
@@ -199,7 +199,7 @@ class PolicyDecisionPoint:
         if engine is None:
             raise RefusedError(
                 Reason.POLICY,
-                f"{self.seat} has no policy, so it permits nothing",
+                f"{self.role} has no policy, so it permits nothing",
                 expected="a signed policy bundle",
                 actual="none",
                 next_step=self._how_to_install,
@@ -207,7 +207,7 @@ class PolicyDecisionPoint:
         lists = self._lists(engine)
         # The requests of one second share their situation, and so their contexts.
         if (now, lists) != (self._situation.now, self._situation.lists):
-            self._situation = Situation(self.seat, self._quorum, now, lists)
+            self._situation = Situation(self.role, self._quorum, now, lists)
         return engine, self._situation
 
     def _lists(self, engine: PolicyEngine) -> Mapping[str, ControlledList]:
@@ -218,7 +218,7 @@ class PolicyDecisionPoint:
             if found is None:
                 raise RefusedError(
                     Reason.POLICY,
-                    f"the policy of {self.seat} needs the {name} list, but there is none",
+                    f"the policy of {self.role} needs the {name} list, but there is none",
                     expected=f"a signed {LIST_KINDS[name]}",
                     actual="none",
                     next_step="Ask the policy's signers to sign one, and install it.",

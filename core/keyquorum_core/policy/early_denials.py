@@ -127,7 +127,7 @@ def _refusal(
     forbids = [each.policy.id for each in best.matched("forbid")]
     if best.matched("permit") and not forbids:
         return None
-    message, field, expected, actual = why_denied(str(situation.seat), best, request, ())
+    message, field, expected, actual = why_denied(str(situation.role), best, request, ())
     return RefusedError(
         Reason.POLICY,
         message,

@@ -153,10 +153,10 @@ def spell(value: object) -> str:
     return str(value)
 
 
-def refusal(seat: DecidingRole, policies: PolicySet, request: PolicyRequest, decision: CedarDecision) -> RefusedError:
+def refusal(role: DecidingRole, policies: PolicySet, request: PolicyRequest, decision: CedarDecision) -> RefusedError:
     """The error (``POLICY``) for a denied request. It names the policy, the condition and the actual values."""
     found = explain(policies, request)
-    message, field, expected, actual = why_denied(str(seat), found, request, decision.failed)
+    message, field, expected, actual = why_denied(str(role), found, request, decision.failed)
     forbids = [each.policy.id for each in found.matched("forbid")]
     return RefusedError(
         Reason.POLICY,
@@ -187,12 +187,12 @@ def _with_duration(found: re.Match[str]) -> str:
 
 
 def why_denied(
-    seat: str, found: Explanation, request: PolicyRequest, failed: tuple[str, ...]
+    role: str, found: Explanation, request: PolicyRequest, failed: tuple[str, ...]
 ) -> tuple[str, str, str, str]:
     """Returns message, field, expected and actual."""
     if failed:
         return (
-            f"a policy of {seat} could not be evaluated, so the request is denied",
+            f"a policy of {role} could not be evaluated, so the request is denied",
             "",
             "policies that can be evaluated",
             ", ".join(failed),
@@ -202,21 +202,21 @@ def why_denied(
         first = forbids[0]
         position = _telling(first.policy)
         if position is None:
-            return f"{seat} forbids it by policy {first.policy.id}", "", "another request", request.action
+            return f"{role} forbids it by policy {first.policy.id}", "", "another request", request.action
         condition, told = first.policy.conditions[position], first.conditions[position]
         wanted = told.text.removeprefix("!(").removesuffix(")") if condition.negated else f"not {told.text}"
-        return f"{seat} forbids it by policy {first.policy.id}", _field(told), wanted, _actual(told)
+        return f"{role} forbids it by policy {first.policy.id}", _field(told), wanted, _actual(told)
     nearest = found.nearest_permit
     if nearest is None:
         return (
-            f"no policy of {seat} permits the action {request.action}",
+            f"no policy of {role} permits the action {request.action}",
             "action",
             f"a policy that permits {request.action} to {request.principal.type}",
             "none",
         )
     told = nearest.conditions[nearest.unmet[0]]
     return (
-        f"no policy of {seat} permits it; the closest one is {nearest.policy.id}",
+        f"no policy of {role} permits it; the closest one is {nearest.policy.id}",
         _field(told),
         told.text,
         _actual(told),

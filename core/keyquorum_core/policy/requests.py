@@ -25,12 +25,12 @@ _KEPT_CONTEXTS: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The circumstances of a decision: the seat that decides, the quorum, the time and the available lists.
+    """The circumstances of a decision: the role that decides, the quorum, the time and the available lists.
 
     ``now`` is in Unix seconds. ``lists`` has the lists by their name in the context of a request.
     """
 
-    seat: DecidingRole
+    role: DecidingRole
     quorum: QuorumFacts
     now: int
     lists: Mapping[str, ControlledList] = field(default_factory=dict)
@@ -80,7 +80,7 @@ class Situation:
         return PolicyRequest(action, custodian, key, {**self._ordered(operators), "scheduled": scheduled})
 
     def _base(self) -> dict[str, object]:
-        return {"now": self.now, "seat": self.seat.attrs(), "quorum": self.quorum.attrs()}
+        return {"now": self.now, "seat": self.role.attrs(), "quorum": self.quorum.attrs()}
 
     def _ordered(self, operators: Iterable[str]) -> dict[str, object]:
         names = tuple(sorted(set(operators)))

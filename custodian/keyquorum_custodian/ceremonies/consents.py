@@ -52,18 +52,20 @@ class _Consent:
 class OpenConsents:
     """Used from the keystore's thread."""
 
-    def __init__(self, seat: CeremonyContext) -> None:
-        self._seat = seat
+    def __init__(self, context: CeremonyContext) -> None:
+        self._context = context
 
     def offers(self) -> list[bytes]:
         """The cancellations that the ledger lacks."""
-        seat, offers = self._seat, []
+        context, offers = self._context, []
         for each in self._open():
             # A cancellation that is only kept from a lost log does not make the erasure void.
-            if any(seat.changes.newest(topic) for topic in each.topics):
+            if any(context.changes.newest(topic) for topic in each.topics):
                 continue
             if each.cancelled or each.age > PLAN_LIFETIME:
-                offers.append(Cancellation(each.ceremony_id, consent=True).sign(seat.identity, seat.roster, seat.now()))
+                offers.append(
+                    Cancellation(each.ceremony_id, consent=True).sign(context.identity, context.roster, context.now())
+                )
         return offers
 
     def warnings(self) -> list[str]:
@@ -80,30 +82,30 @@ class OpenConsents:
         return found
 
     def _holds(self, consent: _Consent) -> bool:
-        row = self._seat.keystore.epoch(consent.key_id, consent.epoch)
+        row = self._context.keystore.epoch(consent.key_id, consent.epoch)
         return row is not None and row.state != DESTROYED
 
     def _approved(self) -> Iterator[_Consent]:
         """The orders that this custodian's admin has approved. The coordinator can still fetch the consent."""
-        seat = self._seat
-        for ceremony_id, key_id, epoch, since in seat.keystore.select(_APPROVED, seat.now() - PLAN_LIFETIME):
-            approval = seat.keystore.approval(str(ceremony_id))
+        context = self._context
+        for ceremony_id, key_id, epoch, since in context.keystore.select(_APPROVED, context.now() - PLAN_LIFETIME):
+            approval = context.keystore.approval(str(ceremony_id))
             if approval is None or approval.decision != APPROVED:
                 continue
-            if seat.changes.committed(ceremony_topic(str(ceremony_id))) is None:
-                age = seat.now() - number(since)
+            if context.changes.committed(ceremony_topic(str(ceremony_id))) is None:
+                age = context.now() - number(since)
                 yield _Consent(str(ceremony_id), str(key_id), number(epoch), False, age, by_operators=True)
 
     def _open(self) -> Iterator[_Consent]:
-        seat = self._seat
-        for row in seat.keystore.select(_CONSENTS, str(CeremonyStep.PROPOSE)):
+        context = self._context
+        for row in context.keystore.select(_CONSENTS, str(CeremonyStep.PROPOSE)):
             ceremony_id, key_id, epoch, state, since, signers, answer = row
-            age = seat.now() - number(since)
+            age = context.now() - number(since)
             consent = _Consent(
                 str(ceremony_id), str(key_id), number(epoch), state == CeremonyState.CANCELLED, age, bool(signers)
             )
             # A fork can undo an undecided cancellation.
-            if any(seat.changes.committed(topic) for topic in consent.topics):
+            if any(context.changes.committed(topic) for topic in consent.topics):
                 continue
             # The consents of release 0.2 are no changes, and end with their plan.
             if peek_type(blob(answer), "consent", MAX_BULLETIN_ENVELOPE) == CHANGE_TYPE:

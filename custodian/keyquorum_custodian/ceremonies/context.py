@@ -54,7 +54,7 @@ class CeremonyContext(CeremonyFacts):
     changes: LedgerChanges
     work: Offload = on_the_spot
     permit: StepPermit | None = None
-    """Only the seat of a checked step has one."""
+    """Only the context of a checked step has one."""
 
     def row(self, ceremony_id: str) -> CeremonyRecordRow:
         """The stored record of a ceremony. Raises ``NOT_FOUND``."""

@@ -35,10 +35,10 @@ class LedgerEffects:
     """
 
     def __init__(
-        self, seat: CeremonyContext, keep: Callable[[Notice, int, int, bool], None], trusts_log: Callable[[], bool]
+        self, context: CeremonyContext, keep: Callable[[Notice, int, int, bool], None], trusts_log: Callable[[], bool]
     ) -> None:
         self._trusts_log = trusts_log
-        self._seat = seat
+        self._context = context
         self._keep = keep
         self._restricted = 0
         """The restrictions in this many leaves were applied since the start."""
@@ -51,7 +51,7 @@ class LedgerEffects:
         # A log could go back to a roster whose keys are stolen, and retire or erase every epoch with them.
         if not self._trusts_log():
             return
-        changes = self._seat.changes
+        changes = self._context.changes
         followed = changes.keys_followed
         for kind, change in changes.valid(
             (KEY, EPOCH, epoch_lists.KIND, waiting.KIND), max(followed, self._restricted)
@@ -60,8 +60,8 @@ class LedgerEffects:
                 plan = peek_certificate(change.content).plan
                 self._retire(plan.key_id, plan.epoch)
             elif kind == epoch_lists.KIND:
-                for key_id in {held.key_id for held in self._seat.epochs.all()}:
-                    self._retire(key_id, self._seat.imported(key_id))
+                for key_id in {held.key_id for held in self._context.epochs.all()}:
+                    self._retire(key_id, self._context.imported(key_id))
             elif kind == waiting.KIND:
                 self._note_time(change)
             else:
@@ -79,7 +79,7 @@ class LedgerEffects:
             elif kind == KEY:
                 self._activate(change.content)
             elif kind == epoch_lists.KIND:
-                DestroyParticipant(self._seat).follow_import()
+                DestroyParticipant(self._context).follow_import()
             else:
                 self._release(change)
             has_released |= kind != KEY
@@ -91,11 +91,11 @@ class LedgerEffects:
         }
 
     def _retire(self, key_id: str, newest: int) -> None:
-        seat = self._seat
-        if any(held.epoch < newest and held.retired_at is None for held in seat.epochs.of(key_id)):
-            with seat.keystore.transaction(durable=False):  # if this is lost, the change is applied again
-                seat.keystore.retire_epochs(key_id, newest, seat.now())
-            seat.epochs.retire_before(key_id, newest, seat.now())
+        context = self._context
+        if any(held.epoch < newest and held.retired_at is None for held in context.epochs.of(key_id)):
+            with context.keystore.transaction(durable=False):  # if this is lost, the change is applied again
+                context.keystore.retire_epochs(key_id, newest, context.now())
+            context.epochs.retire_before(key_id, newest, context.now())
 
     def _register(self, entered: InForce) -> None:
         change = peek_bulletin(entered.content)
@@ -109,19 +109,19 @@ class LedgerEffects:
 
     def _note_time(self, entered: InForce) -> None:
         # The clock would not do: a custodian that is new, or was away, reads an honest notice long after its entry.
-        store, logs = LedgerStore(self._seat.keystore), self._seat.changes.logs()
+        store, logs = LedgerStore(self._context.keystore), self._context.changes.logs()
         self._entered_after[entered.index] = max(store.vouchers(log.log).get(DECIDED, 0) for log, _ in logs)
 
     def _activate(self, certificate: bytes) -> None:
-        seat, plan = self._seat, peek_certificate(certificate).plan
+        context, plan = self._context, peek_certificate(certificate).plan
         # A restored custodian first learns from the others which epochs were destroyed.
-        if seat.restore_state.restored:
+        if context.restore_state.restored:
             return
-        if seat.keystore.ceremony(plan.ceremony_id) is None or seat.keystore.epoch(plan.key_id, plan.epoch):
+        if context.keystore.ceremony(plan.ceremony_id) is None or context.keystore.epoch(plan.key_id, plan.epoch):
             return
         try:
             # If this is lost, the certificate is applied again. The seeds are on the disk since *confirm*.
-            at_once(MakeParticipant(seat).activate(plan.ceremony_id, certificate, durable=False))
+            at_once(MakeParticipant(context).activate(plan.ceremony_id, certificate, durable=False))
         except KeyquorumError as error:
             if error.reason is Reason.STORAGE:
                 raise
@@ -130,21 +130,21 @@ class LedgerEffects:
     def _release(self, entered: InForce) -> None:
         change = peek_bulletin(entered.content)
         if change.kind == ERASURE:
-            DestroyParticipant(self._seat).carry_out(Erasure.read(change))
+            DestroyParticipant(self._context).carry_out(Erasure.read(change))
         elif not (value := Notice.read(change)).notice.waits:
             # Registrations too: if many leaves are read at once, an earlier release has been applied after them.
             self._store(entered, value)
 
     def _keep_pending(self) -> None:
         """Store the undecided notices again, because an earlier release may just have taken their place."""
-        changes = self._seat.changes
+        changes = self._context.changes
         for _, entered in changes.valid((EPOCH,), changes.committed_size):
             if (value := _keeping(entered)) is not None:
                 self._store(entered, value, decided=False)
 
     def _keep_lost(self, digest: str, release: Notice) -> None:
         """Store the notices again that came after this release in a lost log, and that the new log lacks."""
-        changes, tag = self._seat.changes, release.topic.tag
+        changes, tag = self._context.changes, release.topic.tag
         for log, _ in changes.logs()[:-1]:
             index = log.index_of(digest)
             while index is not None and (later := log.after(tag, index)) is not None:
@@ -154,7 +154,7 @@ class LedgerEffects:
 
     def _end_waiting(self, waited: InForce) -> None:
         """Store a notice if its waiting period ends with this change."""
-        changes, digest = self._seat.changes, waiting.Waited.read(peek_bulletin(waited.content)).change
+        changes, digest = self._context.changes, waiting.Waited.read(peek_bulletin(waited.content)).change
         topic = waiting.topic(digest)
         tag = topic.tag
         for log, _ in changes.logs()[:-1]:
@@ -171,7 +171,7 @@ class LedgerEffects:
             self._keep_lost(digest, release)
 
     def _store(self, entered: InForce, value: Notice, *, decided: bool = True) -> None:
-        for log, _ in self._seat.changes.logs()[:-1]:
+        for log, _ in self._context.changes.logs()[:-1]:
             # A release that the new log repeats could undo a later registration that it lacks.
             if (index := log.index_of(entered.digest)) is not None and index < log.keys_followed:  # check
                 return

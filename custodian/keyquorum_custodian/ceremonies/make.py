@@ -64,24 +64,24 @@ _ABANDONED_SECONDS = 30 * 86400
 class MakeParticipant:
     """One custodian's steps in *generate* and *rotate* ceremonies."""
 
-    def __init__(self, seat: CeremonyContext) -> None:
-        self._seat = seat
+    def __init__(self, context: CeremonyContext) -> None:
+        self._context = context
 
     # -- propose, share --------------------------------------------------------------------------------------------
 
     async def propose(self, row: CeremonyRecordRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan: generate a key for this ceremony, and return it signed. ``fresh``: the row is not stored
         yet."""
-        seat = self._seat
-        recipient, answer = await seat.work(self._make_key, plan)
-        with seat.keystore.transaction():
-            seat.store_proposal(row, answer, fresh=fresh)
-            seat.keystore.save_ceremony_key(row.ceremony_id, recipient)
+        context = self._context
+        recipient, answer = await context.work(self._make_key, plan)
+        with context.keystore.transaction():
+            context.store_proposal(row, answer, fresh=fresh)
+            context.keystore.save_ceremony_key(row.ceremony_id, recipient)
         return answer
 
     def _make_key(self, plan: CeremonyPlan) -> tuple[RecipientKey, bytes]:
         recipient = RecipientKey.generate(plan.suite)
-        key = CeremonyKey(plan.digest, self._seat.me, recipient.public)
+        key = CeremonyKey(plan.digest, self._context.me, recipient.public)
         return recipient, self._say(CEREMONY_KEY_TYPE, key)
 
     def key_again(self, stored: bytes) -> bytes:
@@ -97,7 +97,7 @@ class MakeParticipant:
     def went_by(self, row: CeremonyRecordRow) -> tuple[str, ...]:
         """The custodians that take part, as this one recorded them in *share*; empty before that. A coordinator that
         continues another one's ceremony needs them."""
-        shared = self._seat.keystore.answer(row.ceremony_id, CeremonyStep.SHARE)
+        shared = self._context.keystore.answer(row.ceremony_id, CeremonyStep.SHARE)
         return () if shared is None else tuple(sorted(_header(_stored_header(shared[1])).keys))
 
     async def share(self, ceremony_id: str, keys: list[bytes]) -> ShareStepAnswer:
@@ -107,21 +107,21 @@ class MakeParticipant:
         ``keys`` are the signed ceremony keys of all custodians that take part. Raises ``NOT_FOUND``, ``STATE``,
         ``CEREMONY`` (too few custodians take part, or one made an error and is named), ``SIGNATURE…``, ``STORAGE``.
         """
-        seat = self._seat
-        row = seat.row(ceremony_id)
-        request = seat.digest(CeremonyStep.SHARE, await self._named(row, keys, CEREMONY_KEY_TYPE))
-        stored = seat.stored(row, CeremonyStep.SHARE, request, CeremonyState.SHARED)
+        context = self._context
+        row = context.row(ceremony_id)
+        request = context.digest(CeremonyStep.SHARE, await self._named(row, keys, CEREMONY_KEY_TYPE))
+        stored = context.stored(row, CeremonyStep.SHARE, request, CeremonyState.SHARED)
         if stored is not None:
             return _decode_shared(stored)
-        plan = seat.plan(row, CeremonyState.SHARED)
-        parts, answer, absent = await seat.work(self._draw, plan, keys)
+        plan = context.plan(row, CeremonyState.SHARED)
+        parts, answer, absent = await context.work(self._draw, plan, keys)
         if absent and plan.ordered_by is OrderedBy.POLICY:
             # A rotation retires the stock of confirmed slots. Without these custodians, there would be no new one.
-            require_no_slots(seat.keystore, plan, absent)
-        with seat.keystore.transaction():
-            seat.keystore.insert_parts(row, parts)
-            seat.keystore.move_ceremony(row.ceremony_id, CeremonyState.SHARED, seat.now())
-            seat.keystore.save_answer(row.ceremony_id, CeremonyStep.SHARE, request, _encode_shared(answer))
+            require_no_slots(context.keystore, plan, absent)
+        with context.keystore.transaction():
+            context.keystore.insert_parts(row, parts)
+            context.keystore.move_ceremony(row.ceremony_id, CeremonyState.SHARED, context.now())
+            context.keystore.save_answer(row.ceremony_id, CeremonyStep.SHARE, request, _encode_shared(answer))
         return answer
 
     def _open_keys(self, envelopes: list[bytes]) -> dict[str, CeremonyKey]:
@@ -136,16 +136,16 @@ class MakeParticipant:
 
     def _draw(self, plan: CeremonyPlan, envelopes: list[bytes]) -> tuple[dict[int, bytes], ShareStepAnswer, list[str]]:
         """This custodian's parts, its answer, and the absent custodians."""
-        seat, keys = self._seat, self._open_keys(envelopes)
+        context, keys = self._context, self._open_keys(envelopes)
         check_keys(plan, keys)
         # A coordinator could leave honest custodians out.
         absent = check_present(plan, keys)
         # This custodian must not give parts to an epoch in which it has no say.
-        if seat.me not in keys:
-            raise make.refused(f"the ceremony key of {seat.me} is missing", [seat.me])
-        parts = make.new_parts(plan.quorum, seat.me, os.urandom)
-        sealed = seal_parts(plan, seat.me, parts, keys)
-        header = self._say(make.PARTS_TYPE, parts_header(plan, seat.me, keys, sealed))
+        if context.me not in keys:
+            raise make.refused(f"the ceremony key of {context.me} is missing", [context.me])
+        parts = make.new_parts(plan.quorum, context.me, os.urandom)
+        sealed = seal_parts(plan, context.me, parts, keys)
+        header = self._say(make.PARTS_TYPE, parts_header(plan, context.me, keys, sealed))
         return parts, ShareStepAnswer(header, sealed), list(absent)
 
     # -- deliver, confirm, activate --------------------------------------------------------------------------------
@@ -156,28 +156,28 @@ class MakeParticipant:
         ``headers`` are from all custodians that take part, ``parts`` are the ones addressed to this custodian. Raises
         ``NOT_FOUND``, ``STATE``, ``CEREMONY`` (the error names the custodian at fault), ``SIGNATURE…``, ``STORAGE``.
         """
-        seat = self._seat
-        row = seat.row(ceremony_id)
+        context = self._context
+        row = context.row(ceremony_id)
         named = await self._named(row, headers, make.PARTS_TYPE)
         # A false name could be too long for a label. It is refused below.
         delivered = [transcript(each.sender[:256], each.to.encode(), each.sealed) for each in parts]
-        request = seat.digest(CeremonyStep.DELIVER, [*named, *delivered])
-        stored = seat.stored(row, CeremonyStep.DELIVER, request, CeremonyState.DELIVERED)
+        request = context.digest(CeremonyStep.DELIVER, [*named, *delivered])
+        stored = context.stored(row, CeremonyStep.DELIVER, request, CeremonyState.DELIVERED)
         if stored is not None:
             return stored
-        plan = seat.plan(row, CeremonyState.DELIVERED)
-        shared = seat.keystore.answer(ceremony_id, CeremonyStep.SHARE)
+        plan = context.plan(row, CeremonyState.DELIVERED)
+        shared = context.keystore.answer(ceremony_id, CeremonyStep.SHARE)
         if shared is None:
             raise wrong_state(row, CeremonyState.DELIVERED)
         said = _stored_header(shared[1])
         before = await self._before(plan)
-        falsify = seat.canary.falsifier(plan.key_id, plan.policy)
-        own, recipient = seat.keystore.parts(row), seat.keystore.ceremony_key(ceremony_id)
-        seeds, answer = await seat.work(self._derive, plan, said, headers, parts, own, recipient, before, falsify)
-        with seat.keystore.transaction():
-            seat.keystore.replace_parts_by_seeds(row, seeds)
-            seat.keystore.move_ceremony(ceremony_id, CeremonyState.DELIVERED, seat.now())
-            seat.keystore.save_answer(ceremony_id, CeremonyStep.DELIVER, request, answer)
+        falsify = context.canary.falsifier(plan.key_id, plan.policy)
+        own, recipient = context.keystore.parts(row), context.keystore.ceremony_key(ceremony_id)
+        seeds, answer = await context.work(self._derive, plan, said, headers, parts, own, recipient, before, falsify)
+        with context.keystore.transaction():
+            context.keystore.replace_parts_by_seeds(row, seeds)
+            context.keystore.move_ceremony(ceremony_id, CeremonyState.DELIVERED, context.now())
+            context.keystore.save_answer(ceremony_id, CeremonyStep.DELIVER, request, answer)
         return answer
 
     def _derive(
@@ -192,26 +192,26 @@ class MakeParticipant:
         falsify: Falsify | None,
     ) -> tuple[dict[int, bytes], bytes]:
         """This custodian's seeds, and its signed commitments to them. Only a drill sets ``falsify``."""
-        seat = self._seat
+        context = self._context
         opened = self._open_headers(plan, said, headers)
-        given = {seat.me: own}
+        given = {context.me: own}
         for sender, part in self._parts_by_sender(plan, set(opened), parts).items():
-            given[sender] = open_parts(plan, opened[sender], sender, seat.me, part, recipient)
+            given[sender] = open_parts(plan, opened[sender], sender, context.me, part, recipient)
         digests = {name: header.digest for name, header in opened.items()}
         # Custodians that have seen other keys or blobs get other seeds, and so never sign the same certificate.
-        bound = make.headers_digest(digests) if self._seat.is_bound(plan.kind) else b""
-        seeds = make.derive_seeds(plan.quorum, plan.ceremony_id, seat.me, given, opened.keys(), before, bound)
-        commitments = Commitments.to_seeds(plan, seat.me, falsify(seeds) if falsify else seeds, digests)
+        bound = make.headers_digest(digests) if self._context.is_bound(plan.kind) else b""
+        seeds = make.derive_seeds(plan.quorum, plan.ceremony_id, context.me, given, opened.keys(), before, bound)
+        commitments = Commitments.to_seeds(plan, context.me, falsify(seeds) if falsify else seeds, digests)
         return seeds, self._say(make.COMMITMENTS_TYPE, commitments)
 
     async def _before(self, plan: CeremonyPlan) -> Mapping[int, Seed] | None:
         """This custodian's seeds of the epoch that is rotated, which is the key's newest; None for *generate*."""
         if plan.kind is not CeremonyKind.ROTATE:
             return None
-        row = self._seat.keystore.newest_epoch(plan.key_id)
+        row = self._context.keystore.newest_epoch(plan.key_id)
         if row is None or row.state != ACTIVE:
-            raise stale(self._seat, plan)
-        return await self._seat.seeds(row)
+            raise stale(self._context, plan)
+        return await self._context.seeds(row)
 
     async def confirm(self, ceremony_id: str, commitments: list[bytes]) -> bytes:
         """Check that all holders of each seed committed to the same value. Returns the epoch certificate with this
@@ -220,23 +220,23 @@ class MakeParticipant:
         Raises ``NOT_FOUND``, ``STATE``, ``CEREMONY`` (the error names custodians and values), ``SIGNATURE…``,
         ``STORAGE``.
         """
-        seat = self._seat
-        row = seat.row(ceremony_id)
-        request = seat.digest(CeremonyStep.CONFIRM, await self._named(row, commitments, make.COMMITMENTS_TYPE))
-        stored = seat.stored(row, CeremonyStep.CONFIRM, request, CeremonyState.CONFIRMED)
+        context = self._context
+        row = context.row(ceremony_id)
+        request = context.digest(CeremonyStep.CONFIRM, await self._named(row, commitments, make.COMMITMENTS_TYPE))
+        stored = context.stored(row, CeremonyStep.CONFIRM, request, CeremonyState.CONFIRMED)
         if stored is not None:
             return stored
-        plan = seat.plan(row, CeremonyState.CONFIRMED)
-        answer = await seat.work(self._agree, plan, commitments, await seat.seeds(row))
-        with seat.keystore.transaction():
-            seat.keystore.sign_epoch(row.key_id, row.epoch, ceremony_id)
-            seat.keystore.move_ceremony(ceremony_id, CeremonyState.CONFIRMED, seat.now())
-            seat.keystore.save_answer(ceremony_id, CeremonyStep.CONFIRM, request, answer)
+        plan = context.plan(row, CeremonyState.CONFIRMED)
+        answer = await context.work(self._agree, plan, commitments, await context.seeds(row))
+        with context.keystore.transaction():
+            context.keystore.sign_epoch(row.key_id, row.epoch, ceremony_id)
+            context.keystore.move_ceremony(ceremony_id, CeremonyState.CONFIRMED, context.now())
+            context.keystore.save_answer(ceremony_id, CeremonyStep.CONFIRM, request, answer)
         return answer
 
     def _agree(self, plan: CeremonyPlan, commitments: list[bytes], seeds: Mapping[int, Seed]) -> bytes:
         """Build the certificate from the commitments, and sign it."""
-        seat = self._seat
+        context = self._context
         stated: dict[str, Commitments] = {}
         for envelope in commitments:
             statement = self._open(envelope, make.COMMITMENTS_TYPE, Commitments)
@@ -248,11 +248,11 @@ class MakeParticipant:
             stated[statement.custodian] = statement
         certificate = check_commitments(plan, plan.quorum, stated)
         # This custodian must not sign a certificate that calls it absent.
-        if seat.me in certificate.absent:
-            raise make.refused(f"the commitments of {seat.me} are missing", [seat.me])
+        if context.me in certificate.absent:
+            raise make.refused(f"the commitments of {context.me} are missing", [context.me])
         # The others could certify seeds that this custodian does not hold.
-        check_seeds(certificate, seat.me, seeds)
-        return seat.sign(make.CERTIFICATE_TYPE, certificate.to_payload())
+        check_seeds(certificate, context.me, seeds)
+        return context.sign(make.CERTIFICATE_TYPE, certificate.to_payload())
 
     async def activate(self, ceremony_id: str, certificate: bytes, *, durable: bool = True) -> None:
         """Make the epoch active and the one before retired. ``certificate`` must have the signatures of all custodians
@@ -262,8 +262,8 @@ class MakeParticipant:
         Raises ``NOT_FOUND``, ``STATE``, ``KEY_STATE`` (this custodian lost the seeds), ``SIGNATURE…``, ``CEREMONY``
         (this custodian signed another certificate), ``STORAGE``.
         """
-        seat, store = self._seat, self._seat.keystore
-        row = seat.row(ceremony_id)
+        context, store = self._context, self._context.keystore
+        row = context.row(ceremony_id)
         held = store.epoch(row.key_id, row.epoch) if row.state is CeremonyState.ACTIVE else None
         if held is not None and held.certificate == certificate:  # the ledger has brought it first
             return
@@ -274,8 +274,8 @@ class MakeParticipant:
         # A cancelled ceremony keeps its seeds only if it was confirmed.
         if row.state is CeremonyState.CANCELLED and row.cancelled_from is not CeremonyState.CONFIRMED:
             raise wrong_state(row, CeremonyState.ACTIVE)
-        found = await seat.certificates.open(certificate, seat.work)
-        signed = await seat.read(_signed, confirmed[1])
+        found = await context.certificates.open(certificate, context.work)
+        signed = await context.read(_signed, confirmed[1])
         # A coordinator could store this ceremony's seeds under another epoch's certificate.
         if found.to_payload() != signed:
             raise RefusedError(
@@ -284,7 +284,7 @@ class MakeParticipant:
                 expected=hashlib.sha256(signed).hexdigest(),
                 actual=found.digest,
             )
-        row = seat.row(ceremony_id)  # the ledger may have activated the epoch meanwhile
+        row = context.row(ceremony_id)  # the ledger may have activated the epoch meanwhile
         if row.state is CeremonyState.ACTIVE:
             if store.epoch(row.key_id, row.epoch) is None:
                 raise self._lost(row)
@@ -292,7 +292,7 @@ class MakeParticipant:
         # Redundant: the checks above leave only states that may become active. It keeps the table in charge.
         check_move(row, CeremonyState.ACTIVE)
         # Otherwise a coordinator could give some custodians an epoch that the others never see.
-        seat.require_committed(found)
+        context.require_committed(found)
         await self._enter(found, compact(certificate, make.MAX_CERTIFICATE), row, durable)
 
     def _lost(self, row: CeremonyRecordRow) -> StateError:
@@ -301,24 +301,24 @@ class MakeParticipant:
             f"this custodian lost epoch {row.epoch} of key {row.key_id}",
             expected="the epoch in the keystore",
             actual="none",
-            next_step=f"Repair it: keyquorum key repair {row.key_id} --custodian {self._seat.me}",
-            details={"stale": self._seat.me},
+            next_step=f"Repair it: keyquorum key repair {row.key_id} --custodian {self._context.me}",
+            details={"stale": self._context.me},
         )
 
     async def _enter(self, found: EpochCertificate, envelope: bytes, row: CeremonyRecordRow, durable: bool) -> None:
         """Store the epoch as active, and retire older epochs, in one transaction. If a newer epoch is already active
         because this certificate came late, the epoch is stored as retired."""
-        seat, store, now = self._seat, self._seat.keystore, self._seat.now()
-        seeds = await load(store, row, seat.work)
-        if not seeds and found.plan.quorum.indices_of(seat.me):
+        context, store, now = self._context, self._context.keystore, self._context.now()
+        seeds = await load(store, row, context.work)
+        if not seeds and found.plan.quorum.indices_of(context.me):
             raise self._lost(row)
         followed = store.followed_at(row.key_id, row.epoch)
         state = ACTIVE if followed is None else RETIRED
         epoch = EpochRow(row.key_id, row.epoch, row.ceremony_id, envelope, state, followed)
-        held = await seat.work(hold, found, epoch, seeds, seat.me)
+        held = await context.work(hold, found, epoch, seeds, context.me)
         # A coordinator could hold a certificate back until the epoch is destroyed.
-        seat.require_not_erased(row.key_id, row.epoch)
-        newest = max(row.epoch, seat.newest_number(row.key_id))
+        context.require_not_erased(row.key_id, row.epoch)
+        newest = max(row.epoch, context.newest_number(row.key_id))
         # Abandoned seeds are destroyed in a token at once, so their rows must not come back.
         with store.transaction(durable=durable or store.token_seeds is not None):
             store.move_ceremony(row.ceremony_id, CeremonyState.ACTIVE, now)
@@ -328,27 +328,27 @@ class MakeParticipant:
             retention = found.plan.policy.retain_seconds
             kept_for = _ABANDONED_SECONDS if retention is None else retention
             for each in store.abandoned(row.key_id, row.epoch, now - kept_for):
-                if not seat.is_completed(each):
+                if not context.is_completed(each):
                     store.drop_secrets(each)
-        seat.epochs.add(held, now)
-        seat.epochs.retire_before(row.key_id, newest, now)
+        context.epochs.add(held, now)
+        context.epochs.retire_before(row.key_id, newest, now)
 
     # -- helpers of the steps --------------------------------------------------------------------------------------
 
     def _open[S: CeremonyStatement](self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
-        return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)
+        return self._context.open_said(envelope, payload_type, kind.parse, kind.NAME)
 
     def _say(self, payload_type: str, statement: CeremonyStatement) -> bytes:
-        return self._seat.sign(payload_type, statement.to_payload())
+        return self._context.sign(payload_type, statement.to_payload())
 
     async def _named(self, row: CeremonyRecordRow, envelopes: list[bytes], payload_type: str) -> list[bytes]:
         """The envelopes as they count for a request's digest.
 
         For bound seeds, a custodian of release 0.3 can repeat a statement with new signatures.
         """
-        if not self._seat.is_bound(row.kind):
+        if not self._context.is_bound(row.kind):
             return envelopes
-        return await self._seat.work(lambda: [_without_signatures(each, payload_type) for each in envelopes])
+        return await self._context.work(lambda: [_without_signatures(each, payload_type) for each in envelopes])
 
     def _open_headers(self, plan: CeremonyPlan, said: bytes, envelopes: list[bytes]) -> dict[str, PartsHeader]:
         """The headers of all custodians that take part, by name. Checks that all sealed to the same keys as this
@@ -376,7 +376,7 @@ class MakeParticipant:
         return opened
 
     def _parts_by_sender(self, plan: CeremonyPlan, present: set[str], parts: list[SealedPart]) -> dict[str, SealedPart]:
-        me = self._seat.me
+        me = self._context.me
         by_sender = {part.sender: part for part in parts if part.to == me}
         # It could add a second blob of one sender, or one that is meant for another custodian.
         if len(by_sender) != len(parts):

@@ -43,36 +43,36 @@ from keyquorum_custodian.keystore.records import Accusation, plain
 class RebuildParticipant:
     """One custodian's steps in *repair* and *replace* ceremonies."""
 
-    def __init__(self, seat: CeremonyContext) -> None:
-        self._seat = seat
+    def __init__(self, context: CeremonyContext) -> None:
+        self._context = context
 
     # -- propose ---------------------------------------------------------------------------------------------------
 
     async def propose(self, row: CeremonyRecordRow, plan: CeremonyPlan, *, fresh: bool) -> bytes:
         """Accept the plan. The target generates a key for this ceremony, and returns its signed request; co-holders
         return nothing. ``fresh``: the row is not stored yet."""
-        seat = self._seat
-        recipient = await seat.work(RecipientKey.generate, plan.suite) if plan.target == seat.me else None
+        context = self._context
+        recipient = await context.work(RecipientKey.generate, plan.suite) if plan.target == context.me else None
         answer = await self._request(plan, recipient) if recipient is not None else b""
         # An erasure does not wait for this step. A key that is stored after it would open recorded gifts for good.
-        seat.require_not_erased(plan.key_id, plan.epoch)
-        with seat.keystore.transaction():
+        context.require_not_erased(plan.key_id, plan.epoch)
+        with context.keystore.transaction():
             if recipient is not None:
-                seat.keystore.save_ceremony_key(row.ceremony_id, recipient)
-            seat.store_proposal(row, answer, fresh=fresh)
+                context.keystore.save_ceremony_key(row.ceremony_id, recipient)
+            context.store_proposal(row, answer, fresh=fresh)
         return answer
 
     async def repeat(self, row: CeremonyRecordRow, plan: CeremonyPlan) -> bytes:
         """The answer to a repeated *propose*: the target signs its request for the same key again, with the current
         time."""
-        if plan.target != self._seat.me:
+        if plan.target != self._context.me:
             return b""
-        return await self._request(plan, self._seat.keystore.ceremony_key(row.ceremony_id))
+        return await self._request(plan, self._context.keystore.ceremony_key(row.ceremony_id))
 
     async def _request(self, plan: CeremonyPlan, recipient: RecipientKey) -> bytes:
-        seat = self._seat
-        request = RebuildRequest(plan.digest, seat.me, recipient.public, seat.now())
-        return await seat.work(seat.sign, REBUILD_REQUEST_TYPE, request.to_payload())
+        context = self._context
+        request = RebuildRequest(plan.digest, context.me, recipient.public, context.now())
+        return await context.work(context.sign, REBUILD_REQUEST_TYPE, request.to_payload())
 
     # -- give, restore ---------------------------------------------------------------------------------------------
 
@@ -83,41 +83,41 @@ class RebuildParticipant:
         requests for that key get the same answer. Raises ``NOT_FOUND``, ``STATE``, ``KEY_STATE``, ``STALE``,
         ``CEREMONY``, ``SIGNATURE…``, ``STORAGE``.
         """
-        seat = self._seat
-        row = seat.row(ceremony_id)
-        plan = seat.in_force(row)
-        to = await seat.work(self._open_request, plan, request)
+        context = self._context
+        row = context.row(ceremony_id)
+        plan = context.in_force(row)
+        to = await context.work(self._open_request, plan, request)
         wanted = hashlib.sha256(to).digest()
-        stored = seat.stored(row, CeremonyStep.GIVE, wanted, CeremonyState.GIVEN)
+        stored = context.stored(row, CeremonyStep.GIVE, wanted, CeremonyState.GIVEN)
         if stored is not None:
             return _decode_gift(stored)
-        plan = seat.plan(row, CeremonyState.GIVEN)
-        epoch = seat.keystore.epoch(plan.key_id, plan.epoch)
+        plan = context.plan(row, CeremonyState.GIVEN)
+        epoch = context.keystore.epoch(plan.key_id, plan.epoch)
         if epoch is None or epoch.state == DESTROYED:
             raise StateError(
                 Reason.KEY_STATE, f"this custodian no longer holds epoch {plan.epoch} of key {plan.key_id}"
             )
-        if not shared_indices(plan.quorum, seat.me, plan.target):
-            raise refused(f"{seat.me} shares no seeds with the custodian to be rebuilt", [seat.me])
-        statement, sealed = await seat.work(self._gift, plan, plain(await seat.seeds(epoch)), to)
+        if not shared_indices(plan.quorum, context.me, plan.target):
+            raise refused(f"{context.me} shares no seeds with the custodian to be rebuilt", [context.me])
+        statement, sealed = await context.work(self._gift, plan, plain(await context.seeds(epoch)), to)
         # The epoch could have been destroyed while its seeds were sealed.
-        seat.require_not_erased(plan.key_id, plan.epoch)
-        with seat.keystore.transaction():
-            seat.keystore.move_ceremony(ceremony_id, CeremonyState.GIVEN, seat.now())
-            seat.keystore.save_answer(ceremony_id, CeremonyStep.GIVE, wanted, _encode_gift(statement, sealed))
+        context.require_not_erased(plan.key_id, plan.epoch)
+        with context.keystore.transaction():
+            context.keystore.move_ceremony(ceremony_id, CeremonyState.GIVEN, context.now())
+            context.keystore.save_answer(ceremony_id, CeremonyStep.GIVE, wanted, _encode_gift(statement, sealed))
         return statement, sealed
 
     def _open_request(self, plan: CeremonyPlan, envelope: bytes) -> bytes:
         """Check the target's request, and return the key to which its seeds must be sealed."""
-        payload = self._seat.open_from(envelope, REBUILD_REQUEST_TYPE, plan.target, "rebuild request")
+        payload = self._context.open_from(envelope, REBUILD_REQUEST_TYPE, plan.target, "rebuild request")
         request = RebuildRequest.parse(payload)
-        check_request(plan, request, self._seat.now())
+        check_request(plan, request, self._context.now())
         return request.hpke
 
     def _gift(self, plan: CeremonyPlan, seeds: dict[int, bytes], to: bytes) -> tuple[bytes, bytes]:
-        seat = self._seat
-        gift, sealed = seal_gift(plan, seat.me, seeds, to)
-        return seat.sign(GIFT_TYPE, gift.to_payload()), sealed
+        context = self._context
+        gift, sealed = seal_gift(plan, context.me, seeds, to)
+        return context.sign(GIFT_TYPE, gift.to_payload()), sealed
 
     async def restore(self, ceremony_id: str, certificate: bytes, gifts: Sequence[tuple[bytes, SealedPart]]) -> bytes:
         """Take this custodian's seeds from the co-holders' gifts, and start to use the epoch. Returns the signed
@@ -126,13 +126,13 @@ class RebuildParticipant:
         Raises ``NOT_FOUND``, ``STATE``, ``SIGNATURE…``, ``STORAGE``. Raises ``CEREMONY`` if no co-holder gave the right
         value of a seed: the error names those that gave wrong values, and only the evidence against them is stored.
         """
-        seat, store = self._seat, self._seat.keystore
-        row = seat.row(ceremony_id)
+        context, store = self._context, self._context.keystore
+        row = context.row(ceremony_id)
         done = store.answer(ceremony_id, CeremonyStep.RESTORE)
         if done is not None:  # the rebuild is complete, so other gifts change nothing
             return done[1]
-        plan = seat.plan(row, CeremonyState.RESTORED)
-        found = await seat.certificates.open(certificate, seat.work)
+        plan = context.plan(row, CeremonyState.RESTORED)
+        found = await context.certificates.open(certificate, context.work)
         # A coordinator could plant another epoch than the one that was checked.
         if found.digest != plan.certificate:
             raise RefusedError(
@@ -144,8 +144,8 @@ class RebuildParticipant:
             # A second gift could hide the wrong seeds of the first.
             if part.sender in given:
                 raise refused(f"there are two gifts of {part.sender}", [part.sender])
-            given[part.sender] = await seat.work(self._open_gift, plan, statement, part, recipient)
-        rebuilt = await seat.work(choose, found, seat.me, given)
+            given[part.sender] = await context.work(self._open_gift, plan, statement, part, recipient)
+        rebuilt = await context.work(choose, found, context.me, given)
         statements = {part.sender: (statement, part.sealed) for statement, part in gifts}
         accusations = [
             Accusation(ceremony_id, name, f"{count} seeds were not the certified ones", *statements[name])
@@ -154,13 +154,13 @@ class RebuildParticipant:
         if rebuilt.lacking:
             with store.transaction():
                 for accusation in accusations:
-                    store.save_accusation(accusation, seat.now())
-            raise lacking_error(found, seat.me, rebuilt)
+                    store.save_accusation(accusation, context.now())
+            raise lacking_error(found, context.me, rebuilt)
         # Former custodians could invent an epoch whose seeds they all know.
-        require_vouched(seat, row, found, given)
-        receipt = RebuildReceipt(plan.digest, seat.me, found.digest, len(rebuilt.seeds), rebuilt.wrong)
-        answer = await seat.work(seat.sign, REBUILD_RECEIPT_TYPE, receipt.to_payload())
-        request = seat.digest(CeremonyStep.RESTORE, [*(transcript(n, *both) for n, both in statements.items())])
+        require_vouched(context, row, found, given)
+        receipt = RebuildReceipt(plan.digest, context.me, found.digest, len(rebuilt.seeds), rebuilt.wrong)
+        answer = await context.work(context.sign, REBUILD_RECEIPT_TYPE, receipt.to_payload())
+        request = context.digest(CeremonyStep.RESTORE, [*(transcript(n, *both) for n, both in statements.items())])
         await self._enter(row, found, certificate, rebuilt.seeds, accusations, request, answer)
         return answer
 
@@ -168,7 +168,7 @@ class RebuildParticipant:
         self, plan: CeremonyPlan, statement: bytes, part: SealedPart, recipient: RecipientKey
     ) -> dict[int, bytes] | None:
         """The seeds that a co-holder gave. None if its signature is good but its blob is unusable."""
-        payload = self._seat.open_from(statement, GIFT_TYPE, part.sender, "gift")
+        payload = self._context.open_from(statement, GIFT_TYPE, part.sender, "gift")
         check_gift(plan, Gift.parse(payload), part.sender, part.sealed)
         try:
             return open_gift(plan, part, recipient)
@@ -185,15 +185,15 @@ class RebuildParticipant:
         request: bytes,
         answer: bytes,
     ) -> None:
-        seat, store, now = self._seat, self._seat.keystore, self._seat.now()
+        context, store, now = self._context, self._context.keystore, self._context.now()
         plan = found.plan
         followed = store.followed_at(plan.key_id, plan.epoch)
         state = ACTIVE if followed is None else RETIRED
         epoch = EpochRow(plan.key_id, plan.epoch, plan.ceremony_id, compact(envelope, MAX_CERTIFICATE), state, followed)
-        held = await seat.work(hold, found, epoch, dict(sorted(seeds.items())), seat.me)
+        held = await context.work(hold, found, epoch, dict(sorted(seeds.items())), context.me)
         # The epoch could have been destroyed while the gifts were opened.
-        seat.require_not_erased(plan.key_id, plan.epoch)
-        newest = max(plan.epoch, seat.newest_number(plan.key_id))
+        context.require_not_erased(plan.key_id, plan.epoch)
+        newest = max(plan.epoch, context.newest_number(plan.key_id))
         unfinished, namesake = [*store.ceremonies_of(plan.key_id, plan.epoch)], store.ceremony(plan.ceremony_id)
         # The coordinator could have begun another ceremony with the epoch's id, so that its seeds are in the way.
         if namesake is not None and namesake not in unfinished:
@@ -215,8 +215,8 @@ class RebuildParticipant:
                 store.save_accusation(accusation, now)
             store.move_ceremony(row.ceremony_id, CeremonyState.RESTORED, now)
             store.save_answer(row.ceremony_id, CeremonyStep.RESTORE, request, answer)
-        seat.epochs.add(held, now)
-        seat.epochs.retire_before(plan.key_id, newest, now)
+        context.epochs.add(held, now)
+        context.epochs.retire_before(plan.key_id, newest, now)
 
 
 def _encode_gift(statement: bytes, sealed: bytes) -> bytes:

@@ -64,13 +64,13 @@ class Steps:
     operator. A repeated request gets the stored answer, as long as the roster is the same.
     """
 
-    def __init__(self, seat: CeremonyContext, approvals: AdminApprovals, own_policy: OwnPolicy) -> None:
-        self._seat = seat
-        self._keystore = seat.keystore
+    def __init__(self, context: CeremonyContext, approvals: AdminApprovals, own_policy: OwnPolicy) -> None:
+        self._context = context
+        self._keystore = context.keystore
         self._approvals = approvals
         self._own_policy = own_policy
-        self._rebuilding = RebuildParticipant(seat)
-        self._destroying = DestroyParticipant(seat)
+        self._rebuilding = RebuildParticipant(context)
+        self._destroying = DestroyParticipant(context)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     def _turn(self, key_id: str) -> asyncio.Lock:
@@ -80,24 +80,24 @@ class Steps:
         return lock
 
     def _rechecking(self, plan: CeremonyPlan, signers: Sequence[str]) -> CeremonyContext:
-        """The seat for a step of a checked and approved plan. Its ``work`` raises if the plan was stopped meanwhile."""
-        seat = self._seat
-        changes = seat.changes
-        permit = permit_step(seat, plan)
+        """The context for a step of a checked and approved plan. Its ``work`` raises once the plan is stopped."""
+        context = self._context
+        changes = context.changes
+        permit = permit_step(context, plan)
 
         async def work[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
             before = changes.history, changes.committed_size
-            result = await seat.work(function, *args, **kwargs)
+            result = await context.work(function, *args, **kwargs)
             # The view could have become too old. This comes first, because it can accept a new log.
-            permit_step(seat, plan)  # check
+            permit_step(context, plan)  # check
             # The coordinator could keep the thread busy until the target's keys are replaced, or the plan is cancelled.
-            check_standing(seat, plan, known=True)
+            check_standing(context, plan, known=True)
             if (changes.history, changes.committed_size) != before:
                 # A certificate does not name the policy, so it would count under a stricter one.
                 self._own_policy.check(plan, signers)
             return result
 
-        return replace(seat, work=work, permit=permit)
+        return replace(context, work=work, permit=permit)
 
     # -- propose ---------------------------------------------------------------------------------------------------
 
@@ -126,9 +126,9 @@ class Steps:
         - ``STORAGE``
         """
         # With an old backup, this custodian could sign a second certificate for one epoch.
-        self._seat.restore_state.require_proved()
-        work = on_the_spot if len(envelope) <= SHORT_PLAN else self._seat.work
-        ordered = await work(self._seat.open_plan, envelope)
+        self._context.restore_state.require_proved()
+        work = on_the_spot if len(envelope) <= SHORT_PLAN else self._context.work
+        ordered = await work(self._context.open_plan, envelope)
         async with self._turn(ordered.plan.key_id):
             return await self._propose(ordered, certificate, rosters)
 
@@ -153,17 +153,17 @@ class Steps:
             self._learn_rosters(rosters)
         if plan.kind in MAKING and row is None:
             self._cancel_dead_rival(plan)
-        await check_plan_now(self._seat, self._own_policy, plan, ordered.signers, certificate, known=row is not None)
+        await check_plan_now(self._context, self._own_policy, plan, ordered.signers, certificate, known=row is not None)
         fresh = row is None
         # Seeds are stored under this id. A custodian that was absent, restored or replaced has no row with it.
         if fresh and self._is_used(plan):
             raise RefusedError(Reason.CEREMONY, "another ceremony has had this id", actual=plan.ceremony_id)
         await self._require_approval(plan, _row(ordered, CeremonyState.PENDING), fresh=fresh)
-        row, seat = _row(ordered, CeremonyState.PROPOSED), self._rechecking(plan, ordered.signers)
+        row, context = _row(ordered, CeremonyState.PROPOSED), self._rechecking(plan, ordered.signers)
         if plan.kind in MAKING:
-            answer = await MakeParticipant(seat).propose(row, plan, fresh=fresh)
+            answer = await MakeParticipant(context).propose(row, plan, fresh=fresh)
         elif plan.kind in REBUILDING:
-            answer = await RebuildParticipant(seat).propose(row, plan, fresh=fresh)
+            answer = await RebuildParticipant(context).propose(row, plan, fresh=fresh)
         else:
             answer = self._destroying.propose(row, plan, fresh=fresh)
         return Proposed(plan.ceremony_id, answer)
@@ -173,20 +173,20 @@ class Steps:
         rival = self._keystore.live_ceremony(plan.key_id, plan.epoch)
         if rival is None or rival.state in (CeremonyState.CONFIRMED, CeremonyState.ACTIVE):
             return
-        seat, old = self._seat, CeremonyPlan.parse(rival.plan)
-        has_ended = any(seat.endings(old.ceremony_id))
-        if has_ended or old.roster_digest != seat.roster_digest or old.created_at + PLAN_LIFETIME < seat.now():
+        context, old = self._context, CeremonyPlan.parse(rival.plan)
+        has_ended = any(context.endings(old.ceremony_id))
+        if has_ended or old.roster_digest != context.roster_digest or old.created_at + PLAN_LIFETIME < context.now():
             self._cancel(rival, "its plan has expired")
 
     def _is_used(self, plan: CeremonyPlan) -> bool:
         # A restored custodian can still be asked for the receipt of a complete erasure.
-        is_completed = plan.kind is not CeremonyKind.DESTROY and self._seat.is_completed(plan.ceremony_id)
+        is_completed = plan.kind is not CeremonyKind.DESTROY and self._context.is_completed(plan.ceremony_id)
         return is_completed or self._keystore.has_made_epoch(plan.ceremony_id)
 
     async def _proposed_before(self, row: CeremonyRecordRow, stored: bytes) -> Proposed:
-        plan = self._seat.in_force(row)
+        plan = self._context.in_force(row)
         if plan.kind in MAKING:
-            making = MakeParticipant(self._seat)
+            making = MakeParticipant(self._context)
             return Proposed(row.ceremony_id, making.key_again(stored), making.went_by(row))
         if plan.kind in REBUILDING and row.state is CeremonyState.PROPOSED:
             return Proposed(row.ceremony_id, await self._rebuilding.repeat(row, plan))
@@ -195,7 +195,9 @@ class Steps:
     async def _require_approval(self, plan: CeremonyPlan, row: CeremonyRecordRow, *, fresh: bool = False) -> None:
         """Raise ``APPROVAL`` until this custodian's admin has approved the plan. The first call asks the operator.
         ``fresh``: the row is not stored yet."""
-        kind = await needed_approval(self._seat, self._approvals, plan, is_pending=row.state is CeremonyState.PENDING)
+        kind = await needed_approval(
+            self._context, self._approvals, plan, is_pending=row.state is CeremonyState.PENDING
+        )
         asked = self._keystore.approval(plan.ceremony_id)
         if not kind:
             if asked is not None and not asked.decision:
@@ -206,25 +208,25 @@ class Steps:
             new_keys = (
                 [plan.target]
                 if plan.kind is CeremonyKind.REPAIR and kind == CeremonyKind.REPLACE
-                else await newcomers(self._seat, plan, of_all_keys=follows_roster(self._seat, plan))
+                else await newcomers(self._context, plan, of_all_keys=follows_roster(self._context, plan))
             )
-            lines = difference(self._seat, plan, new_keys)
+            lines = difference(self._context, plan, new_keys)
             with self._keystore.transaction():
                 if fresh:
-                    self._keystore.insert_ceremony(row, self._seat.now())
+                    self._keystore.insert_ceremony(row, self._context.now())
                 self._approvals.ask(plan.ceremony_id, kind, plan.digest, asked_by(row.signers), lines)
         self._approvals.require(plan.ceremony_id, plan.digest)
 
     def _learn_rosters(self, envelopes: Sequence[bytes]) -> None:
         """Store rosters from before the one in force. Each must have the digest that its successor names. Raises
         ``ROSTER``."""
-        known = earlier_rosters(self._seat.roster, list(envelopes)[:MAX_EARLIER])
+        known = earlier_rosters(self._context.roster, list(envelopes)[:MAX_EARLIER])
         # A coordinator could invent an earlier roster, whose custodians then certify any epoch.
         if len(known) != len(envelopes):
             raise RefusedError(
                 Reason.ROSTER,
                 "some earlier rosters do not have the digest that the next roster names",
-                expected=f"at most {MAX_EARLIER} rosters, without a gap before version {self._seat.roster.version}",
+                expected=f"at most {MAX_EARLIER} rosters, without a gap before version {self._context.roster.version}",
                 actual=f"{len(known)} of {len(envelopes)}",
             )
         for digest, roster in known.items():
@@ -234,34 +236,34 @@ class Steps:
 
     async def share(self, ceremony_id: str, keys: list[bytes]) -> ShareStepAnswer:
         """See :meth:`MakeParticipant.share`."""
-        async with self._step(ceremony_id, MAKING, CeremonyStep.SHARE) as seat:
-            return await MakeParticipant(seat).share(ceremony_id, keys)
+        async with self._step(ceremony_id, MAKING, CeremonyStep.SHARE) as context:
+            return await MakeParticipant(context).share(ceremony_id, keys)
 
     async def deliver(self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart]) -> bytes:
         """See :meth:`MakeParticipant.deliver`."""
-        async with self._step(ceremony_id, MAKING, CeremonyStep.DELIVER) as seat:
-            return await MakeParticipant(seat).deliver(ceremony_id, headers, parts)
+        async with self._step(ceremony_id, MAKING, CeremonyStep.DELIVER) as context:
+            return await MakeParticipant(context).deliver(ceremony_id, headers, parts)
 
     async def confirm(self, ceremony_id: str, commitments: list[bytes]) -> bytes:
         """See :meth:`MakeParticipant.confirm`."""
-        async with self._step(ceremony_id, MAKING, CeremonyStep.CONFIRM) as seat:
-            return await MakeParticipant(seat).confirm(ceremony_id, commitments)
+        async with self._step(ceremony_id, MAKING, CeremonyStep.CONFIRM) as context:
+            return await MakeParticipant(context).confirm(ceremony_id, commitments)
 
     async def activate(self, ceremony_id: str, certificate: bytes) -> None:
         """See :meth:`MakeParticipant.activate`. There are no other checks: a complete certificate is final."""
         async with self._step(ceremony_id, MAKING):
-            await MakeParticipant(self._seat).activate(ceremony_id, certificate)
+            await MakeParticipant(self._context).activate(ceremony_id, certificate)
             self.scrub()
 
     async def give(self, ceremony_id: str, request: bytes) -> tuple[bytes, bytes]:
         """See :meth:`RebuildParticipant.give`."""
-        async with self._step(ceremony_id, REBUILDING, CeremonyStep.GIVE) as seat:
-            return await RebuildParticipant(seat).give(ceremony_id, request)
+        async with self._step(ceremony_id, REBUILDING, CeremonyStep.GIVE) as context:
+            return await RebuildParticipant(context).give(ceremony_id, request)
 
     async def restore(self, ceremony_id: str, certificate: bytes, gifts: Sequence[tuple[bytes, SealedPart]]) -> bytes:
         """See :meth:`RebuildParticipant.restore`."""
-        async with self._step(ceremony_id, REBUILDING, CeremonyStep.RESTORE, certificate) as seat:
-            receipt = await RebuildParticipant(seat).restore(ceremony_id, certificate, gifts)
+        async with self._step(ceremony_id, REBUILDING, CeremonyStep.RESTORE, certificate) as context:
+            receipt = await RebuildParticipant(context).restore(ceremony_id, certificate, gifts)
             self.scrub()
             return receipt
 
@@ -290,8 +292,8 @@ class Steps:
 
         Raises ``NOT_FOUND``, ``STATE``, and the errors of :meth:`propose`.
         """
-        self._seat.restore_state.require_proved()
-        row = self._seat.row(ceremony_id)
+        self._context.restore_state.require_proved()
+        row = self._context.row(ceremony_id)
         if row.kind not in kinds:
             raise StateError(
                 Reason.STATE,
@@ -300,22 +302,22 @@ class Steps:
                 actual=str(step or CeremonyStep.ACTIVATE),
             )
         async with self._turn(row.key_id):
-            seat = self._seat
+            context = self._context
             if step is not None:
-                seat = await self._check_step(seat.row(ceremony_id), step, certificate)
-            yield seat
+                context = await self._check_step(context.row(ceremony_id), step, certificate)
+            yield context
 
     async def _check_step(self, row: CeremonyRecordRow, step: CeremonyStep, certificate: bytes) -> CeremonyContext:
         # The step itself refuses cancelled and pending ceremonies, and finishes an erased one.
         left_to_step = row.state in (CeremonyState.CANCELLED, CeremonyState.PENDING, CeremonyState.ERASED)
         if left_to_step or self._keystore.answer(row.ceremony_id, step) is not None:
-            return self._seat
-        plan = self._seat.in_force(row)
-        if plan.kind in REBUILDING and plan.target != self._seat.me:
+            return self._context
+        plan = self._context.in_force(row)
+        if plan.kind in REBUILDING and plan.target != self._context.me:
             held = self._keystore.epoch(plan.key_id, plan.epoch)
             certificate = held.certificate if held is not None else b""
         # A coordinator could wait between two steps until the plan is no longer allowed.
-        await check_plan_now(self._seat, self._own_policy, plan, row.signers, certificate, known=True)
+        await check_plan_now(self._context, self._own_policy, plan, row.signers, certificate, known=True)
         await self._require_approval(plan, row)
         return self._rechecking(plan, row.signers)
 
@@ -326,7 +328,7 @@ class Steps:
         if row is None:
             return "unknown"
         async with self._turn(row.key_id):
-            return self._cancel(self._seat.row(ceremony_id), cause)
+            return self._cancel(self._context.row(ceremony_id), cause)
 
     def _cancel(self, row: CeremonyRecordRow, cause: str) -> str:
         if row.state is CeremonyState.CANCELLED:
@@ -334,7 +336,7 @@ class Steps:
         # A coordinator could have the seeds of an active epoch deleted by cancelling its ceremony.
         check_move(row, CeremonyState.CANCELLED)
         with self._keystore.transaction():
-            self._keystore.move_ceremony(row.ceremony_id, CeremonyState.CANCELLED, self._seat.now(), cause[:500])
+            self._keystore.move_ceremony(row.ceremony_id, CeremonyState.CANCELLED, self._context.now(), cause[:500])
             self._approvals.withdraw(row.ceremony_id, hashlib.sha256(row.plan).hexdigest())
             if row.state is not CeremonyState.CONFIRMED:
                 self._keystore.drop_secrets(row.ceremony_id)
@@ -348,16 +350,16 @@ class CeremonyParticipant:
     Its methods run the steps of :class:`Steps` synchronously. A server uses :meth:`steps` instead.
     """
 
-    def __init__(self, seat: CeremonyContext, policy: Policies, automatic: Collection[str] = AUTOMATIC) -> None:
-        self._seat = seat
-        self._own_policy = OwnPolicy(policy, seat)
-        self._keystore = seat.keystore
-        self.approvals = AdminApprovals(seat.keystore, automatic, seat.clock, partial(as_of_now, seat))
+    def __init__(self, context: CeremonyContext, policy: Policies, automatic: Collection[str] = AUTOMATIC) -> None:
+        self._context = context
+        self._own_policy = OwnPolicy(policy, context)
+        self._keystore = context.keystore
+        self.approvals = AdminApprovals(context.keystore, automatic, context.clock, partial(as_of_now, context))
         self._steps = self.steps(on_the_spot)
 
     def steps(self, work: Offload) -> Steps:
         """The steps as coroutines that pass slow computations to ``work``."""
-        return Steps(replace(self._seat, work=work), self.approvals, self._own_policy)
+        return Steps(replace(self._context, work=work), self.approvals, self._own_policy)
 
     def resume(self) -> int:
         """At start-up: finish destructions that a crash interrupted. Returns their number."""
@@ -365,7 +367,7 @@ class CeremonyParticipant:
         for (ceremony_id,) in half:
             row = self._keystore.ceremony(str(ceremony_id))
             if row is not None:
-                DestroyParticipant(self._seat).finish(row)
+                DestroyParticipant(self._context).finish(row)
         return len(half)
 
     def propose(self, envelope: bytes, certificate: bytes = b"", rosters: Sequence[bytes] = ()) -> Proposed:

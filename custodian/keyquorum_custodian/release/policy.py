@@ -44,9 +44,9 @@ class CustodianPolicy(Policies):
     """Use it from one thread only."""
 
     def __init__(
-        self, seat: DecidingRole, quorum: QuorumFacts, sources: Sources, bulletins: Bulletins, time: RetainedTime
+        self, role: DecidingRole, quorum: QuorumFacts, sources: Sources, bulletins: Bulletins, time: RetainedTime
     ) -> None:
-        Policies.__init__(self, seat, quorum, sources, time)
+        Policies.__init__(self, role, quorum, sources, time)
         self._bulletins = bulletins
         self._kept_time = time
 
@@ -63,7 +63,7 @@ class CustodianPolicy(Policies):
 
     def warnings(self) -> list[str]:
         """One for each accepted list that the accepted policy does not read."""
-        policy = self._bulletins.accepted(policy_kind(self.seat))
+        policy = self._bulletins.accepted(policy_kind(self.role))
         accepted = [kind.name for kind in (EXPORT, SANCTIONS) if self._bulletins.accepted(kind) is not None]
         return [] if policy is None else warnings_of_unread(accepted, policy.value.lists)
 

@@ -18,9 +18,9 @@ _LISTS: Final = {"the export list": EXPORT, "the sanctions list": SANCTIONS}
 class IneffectiveEntries:
     """Lists can be long, so they are searched again only after a document has changed."""
 
-    def __init__(self, bulletins: Bulletins, seat: DecidingRole) -> None:
+    def __init__(self, bulletins: Bulletins, role: DecidingRole) -> None:
         self._bulletins = bulletins
-        self._policy = policy_kind(seat)
+        self._policy = policy_kind(role)
         self._digests: list[str] = []
         self._sentences: tuple[str, ...] = ()
 

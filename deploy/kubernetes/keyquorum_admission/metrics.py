@@ -37,8 +37,8 @@ class AdmissionMetrics:
             registry=self.registry,
         )
 
-    def count(self, seat: Webhook, given: AdmissionAnswer) -> None:
-        self._reviews.labels(str(seat), given.outcome).inc()
+    def count(self, webhook: Webhook, given: AdmissionAnswer) -> None:
+        self._reviews.labels(str(webhook), given.outcome).inc()
         for finding in given.findings:
             self._refusals.labels(str(finding.rule)).inc()
 

@@ -85,7 +85,7 @@ class AdmissionAnswer:
     error: KeyquorumError | None = field(default=None)
 
 
-def answer(settings: AdmissionSettings, seat: Webhook, body: bytes) -> AdmissionAnswer:
+def answer(settings: AdmissionSettings, webhook: Webhook, body: bytes) -> AdmissionAnswer:
     """Decides about a request. Gives a denial, not an exception, for an invalid ``body``."""
     uid = ""
     try:
@@ -93,7 +93,7 @@ def answer(settings: AdmissionSettings, seat: Webhook, body: bytes) -> Admission
         root = JsonNode(parsed, "")
         uid = _uid(root)
         review = parse_review(root)
-        patch, findings = _decide(settings, seat, review)
+        patch, findings = _decide(settings, webhook, review)
     except KeyquorumError as error:
         return denial(uid, error)
     if findings:
@@ -138,11 +138,11 @@ def parse_review(root: JsonNode) -> AdmissionReview:
 
 
 def _decide(
-    settings: AdmissionSettings, seat: Webhook, review: AdmissionReview
+    settings: AdmissionSettings, webhook: Webhook, review: AdmissionReview
 ) -> tuple[list[dict[str, Any]], list[PodFinding]]:
     """Returns the patch and the findings. Raises :class:`MalformedError`."""
     if review.operation == "CONNECT":
-        return [], _session(seat, review)
+        return [], _session(webhook, review)
     if review.operation == "DELETE":
         return [], []
     old = review.old if review.operation == "UPDATE" else None
@@ -157,18 +157,18 @@ def _decide(
             expected=", ".join(each or "none" for each in _SUBRESOURCES.get(review.kind, ("",))),
             actual=review.subresource[:100],
         )
-    if seat.mutates:
-        patch, findings = complete(settings, now, before, seat.by_namespace)
+    if webhook.mutates:
+        patch, findings = complete(settings, now, before, webhook.by_namespace)
         return patch.operations, findings
-    return [], judge(settings, now, before, seat.by_namespace)
+    return [], judge(settings, now, before, webhook.by_namespace)
 
 
-def _session(seat: Webhook, review: AdmissionReview) -> list[PodFinding]:
+def _session(webhook: Webhook, review: AdmissionReview) -> list[PodFinding]:
     """Refuses all sessions (exec, attach, …) with pods in a namespace that requires attestation.
 
     In other namespaces, sessions are allowed: the request does not contain the pod, so that its mark is not known here.
     """
-    if not seat.by_namespace or review.subresource not in _SESSIONS:
+    if not webhook.by_namespace or review.subresource not in _SESSIONS:
         return []
     message = "sessions are not allowed with pods in a namespace that requires attestation"
     return [PodFinding(Rule.SESSION, "request.subResource", message, "no session", review.subresource)]

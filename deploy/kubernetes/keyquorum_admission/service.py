@@ -27,15 +27,15 @@ def admission_app(settings: AdmissionSettings, metrics: AdmissionMetrics) -> Sta
     """Returns the application: ``POST /v1/{mutate,validate}[/required]``, ``GET /healthz`` and ``GET /metrics``."""
 
     async def review(request: Request) -> Response:
-        seat = Webhook(request.url.path.removeprefix("/v1/"))
+        webhook = Webhook(request.url.path.removeprefix("/v1/"))
         try:
             body = await _body(request)
         except KeyquorumError as error:
             given = denial("", error)
         else:
-            given = _judged(settings, metrics, seat, body)
-        metrics.count(seat, given)
-        _tell(seat, given)
+            given = _judged(settings, metrics, webhook, body)
+        metrics.count(webhook, given)
+        _tell(webhook, given)
         return JSONResponse(given.document, given.status)
 
     async def healthz(_: Request) -> Response:
@@ -46,17 +46,17 @@ def admission_app(settings: AdmissionSettings, metrics: AdmissionMetrics) -> Sta
 
     return Starlette(
         routes=[
-            *(Route(f"/v1/{seat}", review, methods=["POST"]) for seat in Webhook),
+            *(Route(f"/v1/{webhook}", review, methods=["POST"]) for webhook in Webhook),
             Route("/healthz", healthz),
             Route("/metrics", show_metrics),
         ]
     )
 
 
-def _judged(settings: AdmissionSettings, metrics: AdmissionMetrics, seat: Webhook, body: bytes) -> AdmissionAnswer:
+def _judged(settings: AdmissionSettings, metrics: AdmissionMetrics, webhook: Webhook, body: bytes) -> AdmissionAnswer:
     started = time.perf_counter()
     try:
-        return answer(settings, seat, body)
+        return answer(settings, webhook, body)
     except Exception as error:  # even an unexpected error must give a clear denial
         reference = secrets.token_hex(8)
         metrics.failures.inc()
@@ -88,14 +88,14 @@ async def _body(request: Request) -> bytes:
     return bytes(data)
 
 
-def _tell(seat: Webhook, given: AdmissionAnswer) -> None:
+def _tell(webhook: Webhook, given: AdmissionAnswer) -> None:
     review = given.review
     if given.error is not None:
-        _log.warning("review.malformed", seat=str(seat), reason=str(given.error.reason), message=given.error.message)
+        _log.warning("review.malformed", seat=str(webhook), reason=str(given.error.reason), message=given.error.message)
     if review is None:
         return
     said = {
-        "seat": str(seat),
+        "seat": str(webhook),
         "uid": review.uid,
         "operation": review.operation,
         "kind": review.kind,

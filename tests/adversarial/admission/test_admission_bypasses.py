@@ -391,8 +391,8 @@ def test_the_mark_cannot_be_removed(kind: str) -> None:
     after = copy.deepcopy(before)
     for metadata in metadata_of(after):
         metadata.get("annotations", {}).pop(MARK, None)
-    for seat in Webhook:
-        assert "MARK" in rules(ask(seat, review(after, "UPDATE", before)))
+    for webhook in Webhook:
+        assert "MARK" in rules(ask(webhook, review(after, "UPDATE", before)))
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -426,8 +426,8 @@ def test_the_mark_cannot_be_taken_off_a_deployment_whose_template_keeps_it() -> 
 def test_another_value_of_the_mark_is_refused_and_not_taken_for_no(value: str, where: str) -> None:
     tried = pod(marked=False)
     tried["metadata"].setdefault(where, {})[MARK] = value
-    for seat in Webhook:
-        assert rules(ask(seat, review(tried))) >= {"MARK"}
+    for webhook in Webhook:
+        assert rules(ask(webhook, review(tried))) >= {"MARK"}
 
 
 def test_a_label_that_says_true_is_not_undone_by_an_annotation() -> None:
@@ -479,13 +479,13 @@ def test_a_namespaces_mark_cannot_be_taken_back_or_misspelt() -> None:
         return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "jobs", **metadata}}
 
     marked = namespace(labels={MARK: "true"})
-    for seat in Webhook:
-        assert rules(ask(seat, review(marked))) == set()
-        assert rules(ask(seat, review(marked, "UPDATE", namespace()))) == set()
-        assert rules(ask(seat, review(namespace(), "UPDATE", marked))) == {"MARK"}
-        assert rules(ask(seat, review(namespace(labels={MARK: "false"}), "UPDATE", marked))) == {"MARK"}
-        assert rules(ask(seat, review(namespace(labels={MARK: "yes"})))) == {"MARK"}
-        assert rules(ask(seat, review(namespace(annotations={MARK: "true"})))) == {"MARK"}
+    for webhook in Webhook:
+        assert rules(ask(webhook, review(marked))) == set()
+        assert rules(ask(webhook, review(marked, "UPDATE", namespace()))) == set()
+        assert rules(ask(webhook, review(namespace(), "UPDATE", marked))) == {"MARK"}
+        assert rules(ask(webhook, review(namespace(labels={MARK: "false"}), "UPDATE", marked))) == {"MARK"}
+        assert rules(ask(webhook, review(namespace(labels={MARK: "yes"})))) == {"MARK"}
+        assert rules(ask(webhook, review(namespace(annotations={MARK: "true"})))) == {"MARK"}
 
 
 # updates and subresources

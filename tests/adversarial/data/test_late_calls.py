@@ -72,7 +72,7 @@ def team(running, monkeypatch):
     async def of(name, doubted=False):
         return listed
 
-    teams = running.server.withdrawals.teams
+    teams = running.server.revocations.teams
     monkeypatch.setattr(teams, "of", of)
     monkeypatch.setattr(teams, "require_after_loss", AsyncMock(spec=teams.require_after_loss))
     monkeypatch.setattr(guard, "_RECHECK_SECONDS", 0.05)
@@ -118,7 +118,7 @@ async def test_an_open_watch_lasts_as_long_as_its_delegation(running, owner, ali
 
 async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monkeypatch):
     ci = replace(team.delegations[0], actions=(RESULTS,), fingerprint="", issuer="ci", claims={"sub": "repo:a/b"})
-    team.delegations, known = [ci], running.server.withdrawals
+    team.delegations, known = [ci], running.server.revocations
     monkeypatch.setattr(delegates, "_dates_of", lambda certificate: (0, 1))
     listed = delegates.DelegateAccess(
         known.teams, running.config, running.server.trust, known.check_standing, time.time
@@ -128,9 +128,9 @@ async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monke
         "alice",
         "/keyquorum.v1.Jobs/Watch",
     )
-    assert (await Acting(known.heirs, listed)(*call, is_open=True)).delegation == ci
+    assert (await Acting(known.name_holders, listed)(*call, is_open=True)).delegation == ci
     with pytest.raises(RefusedError, match="token has expired"):
-        await Acting(known.heirs, listed)(*call)
+        await Acting(known.name_holders, listed)(*call)
 
 
 async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(running, owner, alice, team, monkeypatch):

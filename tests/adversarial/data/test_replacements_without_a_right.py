@@ -48,7 +48,7 @@ async def test_only_a_present_member_replaces_a_header(scene, tmp_path, member):
         false = make_header(real.description, bytes(32), await alice.key_export("key-1"), bob.identity)
     if member == "revoked":
         owners = Owners(scene)
-        owners.enter = scene.running.server.withdrawals.accept
+        owners.enter = scene.running.server.revocations.accept
         await owners.revoke(bob)
     await store.Announce(pb.AnnounceDataRequest(header=false.encoded, replaces=True)).code()
     is_replaced = (await store.Get(pb.DataSetName(name="d"))).header != real.encoded

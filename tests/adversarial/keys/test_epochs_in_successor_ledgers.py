@@ -46,13 +46,13 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     assert shown(committee, earlier) == ("unconfirmed" if read_by == "all" else "active")
 
     make = Make.rotate(committee, "key-1", kind=CeremonyKind.GENERATE, epoch=3, certificate=in_log)
-    seat = committee.nodes["ch-1"].ceremonies._seat
+    context = committee.nodes["ch-1"].ceremonies._context
     for reason, changed, signers in (
         (Reason.CEREMONY, {}, []),
         (Reason.CEREMONY, {"kind": CeremonyKind.ROTATE}, ["olga"]),
         (Reason.KEY_STATE, {"certificate": "ab" * 32}, ["olga"]),
     ):
-        refused(reason, at_once, check_making(seat, dataclasses.replace(make.plan, **changed), signers))
+        refused(reason, at_once, check_making(context, dataclasses.replace(make.plan, **changed), signers))
     for name in committee.ids:
         ceremonies.approve(committee, name, make.envelope)
     committee.ledger.enter(make.confirm().certificate)
@@ -62,7 +62,7 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     assert {epochs(committee, name)[-1] for name in committee.ids} == {(3, "active")}
 
     back = dataclasses.replace(make.plan, epoch=4, ceremony_id="cd" * 16)
-    refused(Reason.CEREMONY, at_once, check_making(seat, back, ["olga"]))
+    refused(Reason.CEREMONY, at_once, check_making(context, back, ["olga"]))
     assert shown(committee, peek_certificate(make.certificate)) == "active"
     continue_with(committee, committee.ledger.contents)
     assert shown(committee, peek_certificate(make.certificate)) == "active"

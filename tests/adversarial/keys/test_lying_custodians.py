@@ -173,9 +173,9 @@ async def test_a_returning_custodian_lacks_only_known_epochs(scene, monkeypatch)
 
 async def test_a_loop_of_the_server_outlives_any_exception(scene, monkeypatch):
     monkeypatch.setattr(loops, "_RESTART_SECONDS", 0)
-    withdrawals, failing = scene.running.server.withdrawals, AsyncMock(side_effect=[OverflowError, KeyError, None])
-    monkeypatch.setattr(withdrawals, "relay_once", failing)
-    withdrawals._waking.set()
+    revocations, failing = scene.running.server.revocations, AsyncMock(side_effect=[OverflowError, KeyError, None])
+    monkeypatch.setattr(revocations, "relay_once", failing)
+    revocations._waking.set()
     await until(lambda: failing.await_count >= 3)
 
 

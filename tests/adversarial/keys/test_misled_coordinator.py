@@ -59,7 +59,7 @@ async def test_a_void_certificate_is_not_learned(scene, monkeypatch):
 
         async def confirm(self, *a, **k):
             answer = await honest(self, *a, **k)
-            if self._seat.me == c.ids[0]:
+            if self._context.me == c.ids[0]:
                 signed.set()
                 await go.wait()
             return answer
@@ -104,13 +104,13 @@ async def test_a_liar_cannot_choose_the_last_number_that_one_operator_may_sign(s
     await next_roster(s, operator_threshold=2)
     check, confirm = make_checks._check_number, Steps.confirm
 
-    def used(seat, plan, newest):
-        if seat.me == c.ids[0] and plan.epoch < 501:
+    def used(context, plan, newest):
+        if context.me == c.ids[0] and plan.epoch < 501:
             raise StateError(Reason.EXISTS, "used", details={"next_epoch": "501"})
-        check(seat, plan, newest)
+        check(context, plan, newest)
 
     async def refuse(self, *a, **k):
-        if self._seat.me == c.ids[0]:
+        if self._context.me == c.ids[0]:
             await asyncio.sleep(0.5)
             raise StateError(Reason.STATE, "no")
         return await confirm(self, *a, **k)

@@ -45,9 +45,9 @@ def test_a_plan_cannot_follow_the_older_of_two_kept_certificates(committee):
         return peek_certificate(make.certificate).digest
 
     weak = lose(committee.plan("key-2", policy=KeyPolicy(recoverable=True)))
-    strict, seat = lose(fresh(2, weak)), committee.nodes["ch-1"].ceremonies._seat
-    refused(Reason.KEY_STATE, at_once, check_making(seat, fresh(3, weak, recoverable=True), ["olga"]))
-    at_once(check_making(seat, fresh(3, strict), ["olga"]))
+    strict, context = lose(fresh(2, weak)), committee.nodes["ch-1"].ceremonies._context
+    refused(Reason.KEY_STATE, at_once, check_making(context, fresh(3, weak, recoverable=True), ["olga"]))
+    at_once(check_making(context, fresh(3, strict), ["olga"]))
 
 
 def test_a_kept_mark_names_no_giver_that_the_log_has_displaced(c, earlier):

@@ -51,7 +51,7 @@ async def test_false_lists_do_not_hide_that_of_a_team(scene):
     await server.changes.contents.keep(true, limited=False)  # as from a custodian, after the database was lost
     assert await settled(scene, true)
     await offer_false_lists()
-    assert await server.withdrawals.teams.of("alice") == value
+    assert await server.revocations.teams.of("alice") == value
 
 
 async def test_offered_requests_for_approvals_do_not_hide_a_true_one(lying, monkeypatch):

@@ -34,7 +34,7 @@ async def restored(scene, monkeypatch):
     await scene.restore(backup)
     server = scene.running.server
     await server.changes.take_offers(decide=True)
-    return SimpleNamespace(old=old, lift=lift, new=new, withdrawals=server.withdrawals)
+    return SimpleNamespace(old=old, lift=lift, new=new, revocations=server.revocations)
 
 
 @pytest.mark.sampled(1)
@@ -42,7 +42,7 @@ async def restored(scene, monkeypatch):
 async def test_a_hanging_custodian_delays_no_revocation(scene, restored, call):
     scene.wire.rewrite_requests(f"LedgerCopies/{call}", hang, at="ch-1")
     async with asyncio.timeout(4):
-        await restored.withdrawals.accept(restored.new)
+        await restored.revocations.accept(restored.new)
 
 
 async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(restored, monkeypatch):
@@ -52,19 +52,19 @@ async def test_an_old_list_is_refused_although_the_newest_cannot_be_fetched(rest
         fetched.append(digest)
         yield b"{}"
 
-    await restored.withdrawals.authority.current(sure=True)
+    await restored.revocations.authority.current(sure=True)
     monkeypatch.setattr(ChangeContents, "candidates", unusable)
-    await restored.withdrawals._follow_ledger()
+    await restored.revocations._follow_ledger()
     assert fetched
-    await fails(Reason.ROLLBACK, restored.withdrawals.accept(restored.old))
-    await restored.withdrawals.accept(restored.new)
+    await fails(Reason.ROLLBACK, restored.revocations.accept(restored.old))
+    await restored.revocations.accept(restored.new)
 
 
 async def test_an_ordinary_revocation_waits_for_no_question(restored, monkeypatch):
-    await restored.withdrawals._follow_ledger(sure=True)
-    assert await restored.withdrawals.document() == restored.lift
+    await restored.revocations._follow_ledger(sure=True)
+    assert await restored.revocations.document() == restored.lift
     monkeypatch.delattr(ChangeRecorder, "ask")
-    await restored.withdrawals.accept(restored.new)
+    await restored.revocations.accept(restored.new)
 
 
 async def test_copies_of_a_certificate_do_not_share_a_slow_line(scene, monkeypatch):

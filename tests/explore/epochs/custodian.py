@@ -130,7 +130,7 @@ class Custodians:
                     for offset, content in enumerate(log[position]):
                         node.changes.apply(position * _LEAVES + offset, _leaf_of(content, NOW), content)
             node.changes.committed_size = decided * _LEAVES
-            LedgerEffects(node.seat, lambda *_: None, lambda: True)()
+            LedgerEffects(node.context, lambda *_: None, lambda: True)()
 
         return self._after(replace(disk, log=log, decided=decided), step, may_refuse=False)
 
@@ -139,7 +139,7 @@ class Custodians:
 
         def step(node) -> None:
             store, plan = node.keystore, epoch.plan
-            at_once(check_making(node.seat, plan, ("operator",)))
+            at_once(check_making(node.context, plan, ("operator",)))
             with store.transaction():
                 store.insert_ceremony(_row(plan, CeremonyState.CONFIRMED), NOW)
                 store.insert_seeds(plan.ceremony_id, KEY, epoch.number, self._seeds)
@@ -150,16 +150,16 @@ class Custodians:
 
     def activate(self, disk: Disk, epoch: Epoch) -> Disk | None:
         return self._after(
-            disk, lambda node: at_once(MakeParticipant(node.seat).activate(epoch.plan.ceremony_id, epoch.envelope))
+            disk, lambda node: at_once(MakeParticipant(node.context).activate(epoch.plan.ceremony_id, epoch.envelope))
         )
 
     def repair(self, disk: Disk, epoch: Epoch) -> Disk | None:
         def step(node) -> None:
             plan, rebuilding = (
                 self._plan(node, epoch, CeremonyKind.REPAIR, target=self._me),
-                RebuildParticipant(node.seat),
+                RebuildParticipant(node.context),
             )
-            at_once(check_rebuilding(node.seat, plan, epoch.envelope))
+            at_once(check_rebuilding(node.context, plan, epoch.envelope))
             row = _row(plan, CeremonyState.PROPOSED)
             at_once(rebuilding._enter(row, epoch.certificate, epoch.envelope, self._seeds, (), b"", b""))
 
@@ -170,7 +170,7 @@ class Custodians:
         node = self._reader(disk)
         plan = self._plan(node, epoch, CeremonyKind.DESTROY)
         try:
-            check_destroying(node.seat, plan)
+            check_destroying(node.context, plan)
         except KeyquorumError:
             return None
         return sign_bulletin(erasure_of(plan, node.changes), self._cluster.identities.values()) if disk.log else b""
@@ -178,7 +178,7 @@ class Custodians:
     def erase(self, disk: Disk, epoch: Epoch) -> Disk:
         """Before the upgrade, when it is given all consents."""
         return self._after(
-            disk, lambda node: DestroyParticipant(node.seat)._erase(KEY, epoch.number, None), may_refuse=False
+            disk, lambda node: DestroyParticipant(node.context)._erase(KEY, epoch.number, None), may_refuse=False
         )
 
     def withhold(self, disk: Disk) -> Disk:
@@ -247,7 +247,7 @@ class Custodians:
                 epochs.add(HeldEpoch(EpochCertificateFacts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
         restore_state = SimpleNamespace(restored=False, mark=None, withheld={}, require_proved=_passes)
         identity, clock = cluster.identities[self._me], lambda: NOW
-        seat = protocol_of(roster).seat(
+        context = protocol_of(roster).seat(
             me=self._me,
             identity=identity,
             roster=roster,
@@ -265,11 +265,11 @@ class Custodians:
             **dict.fromkeys(("require_current", "require_roster", "require_policy"), _passes),
         )
         return SimpleNamespace(
-            seat=seat,
+            context=context,
             keystore=store,
             changes=changes,
             epochs=epochs,
-            older_epochs=OlderEpochs(store, epochs, seat.sources),
+            older_epochs=OlderEpochs(store, epochs, context.sources),
             restore_state=restore_state,
             roster_digest=roster.digest,
             clock=clock,

@@ -159,7 +159,9 @@ DEFENCES = {
     "a lost epoch can be replaced": Defence(
         make_checks._replaces_imported, "return ", "return False and ", f"{_OLD_ROTATED} reset"
     ),
-    "an epoch waits for the decision": Defence(MakeParticipant.activate, "seat.require_committed(found)", "pass", _NEW),
+    "an epoch waits for the decision": Defence(
+        MakeParticipant.activate, "context.require_committed(found)", "pass", _NEW
+    ),
     "a certificate retires earlier epochs": Defence(LedgerEffects._retire, "if any(", "if False and any(", _ROTATED),
     "no older epoch among the ledger's": Defence(
         OlderEpochs.stated, "not epoch or self._is_entered(key_id, int(epoch))", "not epoch", _NEW

@@ -64,9 +64,9 @@ class _KeyAgent(Custodian):
         members = SimpleNamespace(was_revoked=lambda *_, **__: False, had_left=lambda *_, **__: False)
         notices = DataNotices(self.disk, control, **unused, members=members, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
-        seat = SimpleNamespace(changes=self.changes, sources=self.sources, keystore=self.disk, now=lambda: NOW)
-        seat.needing = partial(needing, self.disk)
-        self.changes.listeners.append(LedgerEffects(seat, notices.keep_entered, lambda: True))
+        context = SimpleNamespace(changes=self.changes, sources=self.sources, keystore=self.disk, now=lambda: NOW)
+        context.needing = partial(needing, self.disk)
+        self.changes.listeners.append(LedgerEffects(context, notices.keep_entered, lambda: True))
 
     def _erase(self, *_) -> None:
         """The first thing that :meth:`Destroying.carry_out` asks for once it will erase."""

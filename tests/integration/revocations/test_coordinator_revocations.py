@@ -140,7 +140,7 @@ async def _release(worker: Caller, job: str, evidence: bytes) -> Any:
 async def test_only_operators_hand_it_over(running: Running, role: str) -> None:
     document = signed(running, 1, entry("job", JOB))
     assert (await refusal(accept(running.caller(role, "alice"), document))).reason is Reason.ROLE
-    assert await running.server.withdrawals.document() == b""
+    assert await running.server.revocations.document() == b""
 
 
 async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(running: Running) -> None:
@@ -163,7 +163,7 @@ async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(runni
     ):
         found = (await refusal(accept(ops, document))).reason
         assert found is reason or (reason is Reason.SIGNATURE and found.startswith("SIGNATURE")), (found, reason)
-        assert await running.server.withdrawals.document() == good
+        assert await running.server.revocations.document() == good
     assert len(await leaves(running)) == 2
 
 

@@ -134,9 +134,11 @@ def review(
     return {"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "request": request}
 
 
-def ask(seat: Webhook, of: dict[str, Any] | bytes, with_settings: AdmissionSettings | None = None) -> AdmissionAnswer:
+def ask(
+    webhook: Webhook, of: dict[str, Any] | bytes, with_settings: AdmissionSettings | None = None
+) -> AdmissionAnswer:
     body = of if isinstance(of, bytes) else json.dumps(of).encode()
-    return answer(with_settings or settings(), seat, body)
+    return answer(with_settings or settings(), webhook, body)
 
 
 def rules(given: AdmissionAnswer) -> set[str]:

@@ -218,8 +218,11 @@ def test_what_contradicts_is_refused_and_not_overwritten() -> None:
 
 def test_what_need_not_attest_is_left_alone() -> None:
     for of in (pod(marked=False), wrap("Deployment", pod(marked=False))):
-        for seat in (Webhook.MUTATE, Webhook.VALIDATE):
-            assert ask(seat, review(of)).document["response"] == {"uid": review(of)["request"]["uid"], "allowed": True}
+        for webhook in (Webhook.MUTATE, Webhook.VALIDATE):
+            assert ask(webhook, review(of)).document["response"] == {
+                "uid": review(of)["request"]["uid"],
+                "allowed": True,
+            }
 
 
 def test_a_dry_run_gets_the_same_answer() -> None:

@@ -90,8 +90,8 @@ def test_an_update_needs_the_object_before() -> None:
     ],
 )
 def test_what_cannot_be_judged_is_denied(asked: dict[str, Any], what: str) -> None:
-    for seat in Webhook:
-        response = ask(seat, asked).document["response"]
+    for webhook in Webhook:
+        response = ask(webhook, asked).document["response"]
         assert (response["allowed"], response["status"]["reason"]) == (False, "UNSUPPORTED")
         assert what in response["status"]["message"]
 
@@ -102,10 +102,10 @@ def test_members_of_a_newer_api_server_are_ignored() -> None:
     assert ask(Webhook.VALIDATE, asked).document["response"]["allowed"]
 
 
-@pytest.mark.parametrize("seat", [Webhook.MUTATE, Webhook.VALIDATE])
+@pytest.mark.parametrize("webhook", [Webhook.MUTATE, Webhook.VALIDATE])
 @pytest.mark.parametrize("value", [2**53, 2**63 - 1, -(2**63), 10**100])
-def test_integers_of_any_size_are_accepted(seat: Webhook, value: int) -> None:
-    given = ask(seat, review(pod(marked=False, terminationGracePeriodSeconds=value)))
+def test_integers_of_any_size_are_accepted(webhook: Webhook, value: int) -> None:
+    given = ask(webhook, review(pod(marked=False, terminationGracePeriodSeconds=value)))
     assert given.outcome == "allowed"
 
 
@@ -156,8 +156,8 @@ def test_any_value_anywhere_gets_an_answer(data: st.DataObject) -> None:
             at[key] = data.draw(values)
             break
         at = at[key]
-    for seat in Webhook:
-        given = ask(seat, copy.deepcopy(asked))
+    for webhook in Webhook:
+        given = ask(webhook, copy.deepcopy(asked))
         response = given.document["response"]
         assert given.status == 200
         assert response["uid"] == UID

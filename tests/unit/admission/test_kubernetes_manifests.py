@@ -90,9 +90,9 @@ def test_webhooks_fail_closed_and_cannot_be_walked_around() -> None:
         assert hook["reinvocationPolicy"] == "IfNeeded"
 
 
-def test_every_seat_is_asked_at_the_service_that_is_there() -> None:
+def test_every_webhook_is_asked_at_the_service_that_is_there() -> None:
     service, deployment = of_kind("Service")[0], of_kind("Deployment")[0]
-    assert {hook["clientConfig"]["service"]["path"] for hook in webhooks()} == {f"/v1/{seat}" for seat in Webhook}
+    assert {hook["clientConfig"]["service"]["path"] for hook in webhooks()} == {f"/v1/{webhook}" for webhook in Webhook}
     for hook in webhooks():
         asked = hook["clientConfig"]["service"]
         assert (asked["name"], asked["namespace"]) == (service["metadata"]["name"], service["metadata"]["namespace"])

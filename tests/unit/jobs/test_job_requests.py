@@ -91,7 +91,7 @@ async def test_only_a_doubt_about_a_key_needs_a_quorum_to_confirm_it(running, re
 
 async def test_a_revoked_owner_gets_no_key_and_deletes_no_job(running, requests):
     job, now = await submit(requests, ALICE, TEAM.manifest()[1]), int(time.time())
-    await requests.withdrawals.accept(signed(running, 1, entry("owner", TEAM.identity.public.fingerprint)))
+    await requests.revocations.accept(signed(running, 1, entry("owner", TEAM.identity.public.fingerprint)))
     times = {"not_before": now - 10, "issued_at": now - 10, "not_after": now + 300}
     request = replace(REQUEST, key_id="k1", epoch=1, classification="internal", **times)
     request = replace(request, owner_identity=TEAM.identity.public)

@@ -28,7 +28,7 @@ DIGEST = "cd" * 32
 
 
 def check_repair(committee, repair):
-    at_once(check_rebuilding(committee.nodes["ch-1"].ceremonies._seat, repair.plan, repair.certificate))
+    at_once(check_rebuilding(committee.nodes["ch-1"].ceremonies._context, repair.plan, repair.certificate))
 
 
 def test_an_erasure_must_name_the_suite_of_its_epoch(committee):
@@ -70,7 +70,7 @@ def test_a_custodian_that_is_cut_off_from_the_ledger_begins_no_further_step_of_a
     committee.clock.now += 2 * DAY
 
     def begin():
-        at_once(steps._check_step(steps._seat.row(rotation.id), CeremonyStep.SHARE, b""))
+        at_once(steps._check_step(steps._context.row(rotation.id), CeremonyStep.SHARE, b""))
 
     assert isinstance(refused(Reason.LEDGER_UNWITNESSED, begin), UnavailableError)
     vouch(committee)

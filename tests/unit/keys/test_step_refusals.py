@@ -74,7 +74,7 @@ def change_disk(committee, statement, name="ch-1"):
 
 def destroy_here(committee):
     """Erase epoch 1 at ch-1, as the ledger does."""
-    DestroyParticipant(steps(committee)._seat).carry_out(
+    DestroyParticipant(steps(committee)._context).carry_out(
         Erasure("key-1", 1, DIGEST, OrderedBy.OPERATORS, new_ceremony_id(), DIGEST)
     )
 
@@ -208,7 +208,7 @@ def test_an_epoch_that_the_ledger_has_erased_is_not_repaired(committee):
     show_uncommitted(committee, "no-1", Destroy(committee, "key-1", 2).approve().propose().erasure)
     again = Rebuild(committee, "key-1", 2, "no-1")
     assert "was destroyed" in refused(Reason.KEY_STATE, again.propose_one, "no-1").message
-    last_step = RebuildParticipant(steps(committee, "no-1")._seat).restore(begun.id, begun.certificate, begun.gifts)
+    last_step = RebuildParticipant(steps(committee, "no-1")._context).restore(begun.id, begun.certificate, begun.gifts)
     assert "was destroyed" in refused(Reason.KEY_STATE, at_once, last_step).message
 
 
@@ -264,7 +264,7 @@ def test_no_custodian_has_two_keys_and_no_stranger_adds_parts(committee):
 def test_a_rotation_stops_if_its_epoch_goes_away_during_the_step(committee, lose):
     make = Make.rotate(committee, "key-1").share()
     lose(committee)
-    step = MakeParticipant(steps(committee)._seat).deliver(make.id, make.headers, make.parts("ch-1"))
+    step = MakeParticipant(steps(committee)._context).deliver(make.id, make.headers, make.parts("ch-1"))
     assert refused(Reason.KEY_STATE, at_once, step).details["stale"] == "ch-1"
 
 
@@ -317,7 +317,7 @@ def test_nothing_is_given_if_the_epoch_goes_away_during_the_step(committee, lose
     repair = Rebuild(committee, "key-1", 1, "no-1")
     repair.propose_one("ch-1")
     lose(committee)
-    step = RebuildParticipant(steps(committee)._seat).give(repair.id, request_of(repair))
+    step = RebuildParticipant(steps(committee)._context).give(repair.id, request_of(repair))
     assert "no longer holds" in refused(Reason.KEY_STATE, at_once, step).message
 
 
@@ -325,14 +325,14 @@ def test_gifts_are_compared_only_with_the_plans_certificate(committee):
     leave_behind(committee, "no-1")
     repair = Rebuild(committee, "key-1", 2, "no-1").give()
     another, _ = certificate_of(committee, "key-1", 1)
-    step = RebuildParticipant(steps(committee, "no-1")._seat).restore(repair.id, another, repair.gifts)
+    step = RebuildParticipant(steps(committee, "no-1")._context).restore(repair.id, another, repair.gifts)
     assert refused(Reason.CEREMONY, at_once, step).message == "this is not the plan's certificate"
 
 
 def test_there_is_no_receipt_before_the_erasure(committee):
     destruction = Destroy(committee, "key-1", 1).approve().propose()
-    seat = steps(committee)._seat
-    refused(Reason.STATE, DestroyParticipant(seat).finish, seat.row(destruction.id))
+    context = steps(committee)._context
+    refused(Reason.STATE, DestroyParticipant(context).finish, context.row(destruction.id))
 
 
 @pytest.mark.parametrize("epoch", [2**63, 2**64 - 1])

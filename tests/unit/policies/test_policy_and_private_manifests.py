@@ -14,7 +14,7 @@ RULE = '@id("raw") forbid(principal, action, resource is Job) when {{ {} resourc
 FOR_MEDICAL = RULE.format('resource.classification == "medical" &&')
 
 
-def seat_with(text):
+def decision_point_with(text):
     engine = p.engine(OPEN + text)
     documents = SimpleNamespace(engine=lambda: engine)
     return PolicyDecisionPoint(p.CUSTODIAN, QuorumFacts(3, 2), documents, SteadyTime(lambda: p.NOW), how_to_install="")
@@ -23,9 +23,12 @@ def seat_with(text):
 @pytest.mark.parametrize(("text", "reads"), [("", set()), (FOR_MEDICAL, {"medical"}), (RULE.format(""), {"*"})])
 @pytest.mark.parametrize("classification", ["medical", "research"])
 def test_only_such_a_policy_needs_a_public_manifest(text, reads, classification):
-    seat = seat_with(text)
-    assert seat.in_force()[0].reads_file_names == reads
-    for check in (seat.check_submission, lambda job: seat.check_release(job, p.worker(), logged=True)):
+    decision_point = decision_point_with(text)
+    assert decision_point.in_force()[0].reads_file_names == reads
+    for check in (
+        decision_point.check_submission,
+        lambda job: decision_point.check_release(job, p.worker(), logged=True),
+    ):
         assert check(p.job(classification=classification)).permitted
         if reads & {classification, "*"}:
             with pytest.raises(KeyquorumError, match="its manifest is private"):
@@ -35,8 +38,10 @@ def test_only_such_a_policy_needs_a_public_manifest(text, reads, classification)
 
 
 def test_a_data_set_is_judged_by_its_own_public_name():
-    seat, job = seat_with(FOR_MEDICAL), p.job(classification="research", private=True)
+    decision_point, job = decision_point_with(FOR_MEDICAL), p.job(classification="research", private=True)
     about = {"owner": "hospital", "classification": "medical", "export_control": "", "regions": (), "purposes": ()}
-    assert seat.check_release(DataFacts(name="cohort", **about).applied_to(job), p.worker(), logged=True).permitted
+    assert decision_point.check_release(
+        DataFacts(name="cohort", **about).applied_to(job), p.worker(), logged=True
+    ).permitted
     with pytest.raises(KeyquorumError, match="raw"):
-        seat.check_release(DataFacts(name="raw.csv", **about).applied_to(job), p.worker(), logged=True)
+        decision_point.check_release(DataFacts(name="raw.csv", **about).applied_to(job), p.worker(), logged=True)

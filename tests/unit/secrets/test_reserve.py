@@ -104,10 +104,10 @@ def test_the_file_of_release_4_is_taken_over_once_if_it_is_unused(tmp_path, epoc
 
 
 async def test_the_coordinator_accepts_one_of_several_claims_on_the_same_copy():
-    stocks, peer = Reserves(Objects(MemoryStore())), SimpleNamespace(name="alice", actor="alice", delegation=None)
+    reserves, peer = Reserves(Objects(MemoryStore())), SimpleNamespace(name="alice", actor="alice", delegation=None)
 
     def exchange(**fields):
-        return stocks.exchange(peer, pb.StockRequest(key_id="app", name="rows", scope=bytes(32), **fields))
+        return reserves.exchange(peer, pb.StockRequest(key_id="app", name="rows", scope=bytes(32), **fields))
 
     await exchange(stock=b"all")
     claims = [exchange(stock=bytes([number]), replaces=hashlib.sha256(b"all").digest()) for number in range(4)]

@@ -20,8 +20,11 @@ BAD = "lab/../alice"
     ids=["a workload", "a workload that names no team", "an owner", "an owner's own name"],
 )
 async def test_a_bad_name_is_refused_before_it_is_looked_up(role, caller, name):
-    heirs, delegates = create_autospec(NameHolders, instance=True), create_autospec(DelegateAccess, instance=True)
+    name_holders, delegates = (
+        create_autospec(NameHolders, instance=True),
+        create_autospec(DelegateAccess, instance=True),
+    )
     with pytest.raises(MalformedError) as caught:
-        await Acting(heirs, delegates)(AuthenticatedPeer("demo", role, caller), name, "/keyquorum.v1.Jobs/List")
+        await Acting(name_holders, delegates)(AuthenticatedPeer("demo", role, caller), name, "/keyquorum.v1.Jobs/List")
     assert (caught.value.reason, caught.value.message) == (Reason.MALFORMED, "bad name to act for")
-    assert heirs.mock_calls == delegates.mock_calls == []
+    assert name_holders.mock_calls == delegates.mock_calls == []

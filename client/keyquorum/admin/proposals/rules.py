@@ -111,9 +111,9 @@ class Rules:
             try:
                 self._require_permitted(self._foresight, situation, thing)
             except RefusedError as error:
-                why = error.message.replace(str(situation.seat), "a custodian")
+                why = error.message.replace(str(situation.role), "a custodian")
                 continue
-            permitting.append(situation.seat.id)
+            permitting.append(situation.role.id)
             if self.quorum.is_qualified(permitting):
                 return ""
         return why
@@ -139,8 +139,8 @@ class Rules:
     @cached_property
     def _situations(self) -> list[Situation]:
         lists = {name: found for name, kind in _LISTS.items() if (found := self._read(kind)) is not None}
-        seats = (DecidingRole("custodian", each.id, each.jurisdiction) for each in self.roster.custodians)
-        return [Situation(seat, QuorumFacts.of(self.quorum), self.now, lists) for seat in seats]
+        roles = (DecidingRole("custodian", each.id, each.jurisdiction) for each in self.roster.custodians)
+        return [Situation(role, QuorumFacts.of(self.quorum), self.now, lists) for role in roles]
 
     def _read[T](self, kind: BulletinKind[T], slot: str = "") -> T | None:
         document = self.documents.get(slot or kind.name)

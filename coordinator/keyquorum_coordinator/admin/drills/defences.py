@@ -64,11 +64,11 @@ async def revocation(drill: Rehearsal) -> None:
 
     *detect*: from the operators' first document until the last custodian refuses the owner. *recover*: from the second
     document until every custodian serves again."""
-    withdrawals = drill.tools.withdrawals
+    revocations = drill.tools.revocations
     drill.undoing(lambda: _hand_over(drill, drill.order.lift))
     drill.mark()
-    await withdrawals.accept(drill.order.revoke)
-    await withdrawals.relay_once()
+    await revocations.accept(drill.order.revoke)
+    await revocations.relay_once()
     drill.say("inject", "the operators revoked the drill's owner")
     found = await drill.until(
         lambda each: _reasons(each.failed, drill.ids) == {str(Reason.REVOKED)}, seconds=_HEARD_SECONDS
@@ -96,8 +96,8 @@ async def revocation(drill: Rehearsal) -> None:
 
 
 async def _hand_over(drill: Rehearsal, document: bytes) -> str:
-    await drill.tools.withdrawals.accept(document)
-    await drill.tools.withdrawals.relay_once()
+    await drill.tools.revocations.accept(document)
+    await drill.tools.revocations.relay_once()
     return "every custodian was sent the operators' document that lifts the revocation"
 
 

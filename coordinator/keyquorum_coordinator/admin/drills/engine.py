@@ -113,7 +113,7 @@ class DrillContext:
     jobs: JobStore
     ceremonies: CeremonyManager
     certified: CertifiedEpochs
-    withdrawals: RevocationsInForce
+    revocations: RevocationsInForce
     outbox: Outbox
     decide: Callable[[JobFacts], CedarDecision]
     classifications: Callable[[], list[str]]
@@ -284,10 +284,10 @@ class DrillEngine:
 
     async def _require_documents(self, order: Order, keys: LoadedKeys) -> None:
         now = int(self._with.clock())
-        both = [await asyncio.to_thread(self._with.withdrawals.verified, each) for each in (order.revoke, order.lift)]
+        both = [await asyncio.to_thread(self._with.revocations.verified, each) for each in (order.revoke, order.lift)]
         for bulletin, _ in both:
             bulletin.check_time(now)
-        current = await self._with.database.read(self._with.withdrawals.current)
+        current = await self._with.database.read(self._with.revocations.current)
         check_documents(current, both[0][1], both[1][1], keys.identity.public.fingerprint)
 
     # -- driving ------------------------------------------------------------------------------------------------------
@@ -457,7 +457,7 @@ class DrillEngine:
             releases=releases,
             prober=prober,
             ceremonies=around.ceremonies,
-            withdrawals=around.withdrawals,
+            revocations=around.revocations,
             sequencer=around.sequencer,
             another=another,
             deadline=around.deadline,
@@ -493,8 +493,8 @@ class DrillEngine:
             await asyncio.sleep(_UNDO_PAUSE)
             missed = await reinstate_everywhere(self._with.fanout, left.drill_id, left.key_id, missed)
         if left.lift and await self._revoked():
-            await self._with.withdrawals.accept(left.lift)
-            await self._with.withdrawals.relay_once()
+            await self._with.revocations.accept(left.lift)
+            await self._with.revocations.relay_once()
         if left.running:
             await self._record(self._interrupted(left), self._keys(), undone=True)
         else:
@@ -518,5 +518,5 @@ class DrillEngine:
         )
 
     async def _revoked(self) -> bool:
-        current = await self._with.database.read(self._with.withdrawals.current)
+        current = await self._with.database.read(self._with.revocations.current)
         return current.find("owner", self._keys().identity.public.fingerprint) is not None

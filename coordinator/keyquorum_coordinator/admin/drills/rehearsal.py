@@ -77,7 +77,7 @@ class Tools:
     releases: ReleaseRunner
     prober: Prober
     ceremonies: CeremonyManager
-    withdrawals: RevocationsInForce
+    revocations: RevocationsInForce
     sequencer: Sequencer
     another: Callable[[], tuple[Fanout, CeremonyManager]]
     deadline: float

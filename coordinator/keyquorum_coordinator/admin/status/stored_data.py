@@ -44,8 +44,10 @@ _NO_NAME: Final = (
 class StoredData:
     """Only one call of :meth:`look` may run at a time."""
 
-    def __init__(self, database: Database, objects: ObjectStorage, authority: Authority, heirs: NameHolders) -> None:
-        self._heirs = heirs
+    def __init__(
+        self, database: Database, objects: ObjectStorage, authority: Authority, name_holders: NameHolders
+    ) -> None:
+        self._name_holders = name_holders
         self._database = database
         self._objects = objects
         self._authority = authority
@@ -113,7 +115,7 @@ class StoredData:
         if await self._authority.newest(ROSTER) is None or await self._authority.newest(UPGRADED) is not None:
             return True
         try:
-            holder = await self._heirs.holder_of(about.owner)
+            holder = await self._name_holders.holder_of(about.owner)
         except UnavailableError:  # the status names the missing quorum as the cause
             return True
         is_own = header.signer == about.owner_identity and holder.fingerprint == header.signer.fingerprint

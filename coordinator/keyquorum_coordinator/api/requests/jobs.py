@@ -112,7 +112,7 @@ class JobRequests:
         denials: Denials,
         quarantine: WorkerQuarantine,
         telemetry: TelemetryStore,
-        withdrawals: RevocationsInForce,
+        revocations: RevocationsInForce,
         policy: CoordinatorPolicy,
         roster_envelope: bytes,
         max_artifact_mib: int,
@@ -132,7 +132,7 @@ class JobRequests:
         self.denials = denials
         self.quarantine = quarantine
         self.telemetry = telemetry
-        self.withdrawals = withdrawals
+        self.revocations = revocations
         self.policy = policy
         self.roster_envelope = roster_envelope
         self.stopping = asyncio.Event()
@@ -172,7 +172,7 @@ class JobRequests:
 
         def stands(session: Session) -> None:
             nonlocal is_new
-            self.withdrawals.require_asker(session, owner=new.owner_fingerprint, leaf=new.leaf)
+            self.revocations.require_asker(session, owner=new.owner_fingerprint, leaf=new.leaf)
             if given.only_if_active and is_retired(within(session), new.key_id, new.epoch):
                 raise StateError(Reason.KEY_STATE, f"epoch {new.epoch} of key {new.key_id} is retired")
             is_new = True
@@ -215,7 +215,7 @@ class JobRequests:
 
         def admit_standing(*arguments: Any) -> AdmittedRequest:
             found = admit_key_request(*arguments)
-            self.withdrawals.check_asker_now(found.request.owner_identity.fingerprint, found.leaf)
+            self.revocations.check_asker_now(found.request.owner_identity.fingerprint, found.leaf)
             return found
 
         try:
@@ -282,7 +282,7 @@ class JobRequests:
             await self.records.save_if_changed(durable_objects.JOB, job_id)
             return False
         require_within_limits(peer, manifest)  # a member could delete results that it may no longer read
-        await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer, manifest.owner_identity)
+        await self.revocations.check_deletion(order, deletion.JOB, job_id, peer, manifest.owner_identity)
         is_deleted = await self.retention.delete(peer.name, job_id)
         await self.records.save(durable_objects.JOB, job_id)
         return is_deleted

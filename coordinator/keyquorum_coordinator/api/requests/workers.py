@@ -71,7 +71,7 @@ class WorkerRequests:
         self._denials = requests.denials
         self._quarantine = requests.quarantine
         self._telemetry = requests.telemetry
-        self._withdrawals = requests.withdrawals
+        self._revocations = requests.revocations
         self._dispatcher = requests.dispatcher
         self._ranks = requests.ranks
         self._turns = asyncio.Semaphore(_RELEASES_AT_ONCE)
@@ -211,7 +211,7 @@ class WorkerRequests:
         ranks: tuple[str, ...] = ()
         if facts_of(job).manifest.options.nodes > 1:
             job, ranks = await self._ranks.asking(job_id, peer.name, evidence)
-        await self._withdrawals.check_worker(job, evidence)
+        await self._revocations.check_worker(job, evidence)
         verdicts = EvidenceRefusals(job, evidence)
         heard = self._dispatcher.workers.hear(peer.name).jobs.setdefault(job_id, {})
         heard.clear()

@@ -185,7 +185,7 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
     approvals = _approvals(top.object("approvals")) if "approvals" in top else ApprovalFacts()
     top.done()
     situation = Situation(
-        seat=DecidingRole("custodian", *custodian) if seat == "custodian" else DecidingRole("coordinator"),
+        role=DecidingRole("custodian", *custodian) if seat == "custodian" else DecidingRole("coordinator"),
         quorum=quorum,
         now=now,
         lists=lists,

@@ -94,7 +94,7 @@ class Policies:
     """
 
     def __init__(self, role: DecidingRole, quorum: QuorumFacts, sources: Sources, time: SteadyTime) -> None:
-        self.seat = role
+        self.role = role
         self._sources = sources
         self._time = time
         self._kinds = policy_kinds(role)

@@ -143,7 +143,7 @@ def _describe(
     revoked, announced = node.bulletins.accepted(REVOCATIONS), node.operator_recovery.announced
     inventory = node.bulletins.last(INVENTORY)
     policy = node.bulletins.accepted(node.bulletins.kind_of(POLICY_KIND))
-    engine = node.bulletins.last(policy_kind(node.gate.checks.policy.seat))
+    engine = node.bulletins.last(policy_kind(node.gate.checks.policy.role))
     return pb.DescribeResponse(
         reads_file_names=sorted(engine.reads_file_names)[:1024] if engine else (),
         regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
