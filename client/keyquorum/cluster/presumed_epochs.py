@@ -30,7 +30,7 @@ async def presuming[T](
 ) -> tuple[KeyRecord, T]:
     """Return the epoch that ``confirming`` gives, and the result of ``request`` for it."""
     # Approvers are not asked about a request under an unconfirmed epoch.
-    if presumed is None or session.reason or not keyring.key_states(session.profile).may_be_presumed(presumed):
+    if presumed is None or session.reason or not keyring.KeyStates(session.profile).may_be_presumed(presumed):
         confirmed = await confirming
     else:
         roster = session.profile.roster
@@ -65,7 +65,7 @@ async def _likely_epoch(session: Session, file: Path, key_id: str, epoch: int) -
     with suppress(KeyquorumError):
         saved = await asyncio.to_thread(read_bytes, file, "the certificate")
         claimed = keyring.record(pb.Key(key_id=key_id, epoch=epoch, certificate=saved), profile)
-        if keyring.key_states(profile).may_be_presumed(claimed):
+        if keyring.KeyStates(profile).may_be_presumed(claimed):
             return claimed
     fetched = await keyring.fetch_with_certificate(session.connection("owner"), profile, key_id, epoch)
     claimed, certificate = to_verify(fetched)

@@ -32,7 +32,7 @@ async def check_header(connection: ClientConnection, header: DataSetHeader) -> N
 
 
 async def _ask(connection: ClientConnection, request: CheckClassificationRequest) -> CheckClassificationResponse:
-    """This only finds mistakes and protects no key. So the cluster may be away, or of an earlier release."""
+    """This only finds mistakes and protects no key. So the cluster may be unreachable."""
     try:
         return hint(await connection.unary(connection.cluster.CheckClassification, request, patient=False))
     except KeyquorumError as error:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 DEFAULT_NAME = "files"
 NO_KEY_CHECK = bytes(16)
-"""What programs of release 0.2 get as the key check of a sealed data set, which has none."""
+"""What stands for the key check of a sealed data set, which has none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,8 +103,7 @@ class DataFile:
     def header(self) -> DataHeader:
         """The header of a data set under a data key.
 
-        Programs written for release 0.2 also read it for a sealed data set. They get this object's fields, with zeros
-        as the key check.
+        For a sealed data set, it has this object's fields, with zeros as the key check.
         """
         from keyquorum_core.job.data_file import DataHeader
 

@@ -137,22 +137,23 @@ class StorageMethods:
             entry = await store.get(name, earlier=True)
         except KeyquorumError as error:
             # The coordinator could deny that it has the data set, so that its grants continue.
-            listing = await DataSetChanges.of(self._session) if force or error.reason is Reason.NOT_FOUND else None
-            if listing is not None and await listing.remove_name(name, end_grants=force or end_grants):
-                error.next_step = _ONLY_NAME_REMOVED
+            if force or error.reason is Reason.NOT_FOUND:
+                listing = await DataSetChanges.of(self._session)
+                if await listing.remove_name(name, end_grants=force or end_grants):
+                    error.next_step = _ONLY_NAME_REMOVED
             raise
         if not force:
             await require_unused(store.connection, entry.header, also_grants=not end_grants)
         # The coordinator could delay this command until the data set is pushed again. That registration must win.
         began = self._session.clock()
-        if (listing := await DataSetChanges.of(self._session)) is not None:
-            is_inherited = False
-            if entry.facts.earlier_identity:  # only that identity could change its list
-                # A stale quorum could deny this transfer in a second answer, so that the grants go on.
-                is_inherited = await listing.remove_earlier(entry.header)
-            # The coordinator could delay this command until the caller has inherited the data set, and pushed it.
-            if is_inherited or await is_own(self._session, entry.header.description.owner_identity):
-                await listing.remove(entry.header, by_name=name == entry.facts.name)
+        listing = await DataSetChanges.of(self._session)
+        is_inherited = False
+        if entry.facts.earlier_identity:  # only that identity could change its list
+            # A stale quorum could deny this transfer in a second answer, so that the grants go on.
+            is_inherited = await listing.remove_earlier(entry.header)
+        # The coordinator could delay this command until the caller has inherited the data set, and pushed it.
+        if is_inherited or await is_own(self._session, entry.header.description.owner_identity):
+            await listing.remove(entry.header, by_name=name == entry.facts.name)
         await store.remove(entry.header, began)
         return entry.facts
 

@@ -1,6 +1,7 @@
 """Submits jobs for their owner, follows them, and verifies their results.
 
 - ``methods``: the client's methods for jobs; start reading here
+- ``submission``: the steps of a submit, in order
 - ``submit``: signs, encrypts and uploads a job
 - ``newest_epoch``: asks for the newest epoch while a small job is handed in
 - ``idempotency``: finds the job of an earlier submit with the same key

@@ -22,7 +22,6 @@ from keyquorum.cluster.files.placing import place
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.outcomes.verify import OpenedJob
-from keyquorum.jobs.queue import too_old
 from keyquorum.jobs.transfer import download, upload
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
@@ -196,7 +195,11 @@ async def stored_checkpoints(connection: ClientConnection, job_id: str) -> list[
     (``UNSUPPORTED``) if the coordinator keeps none."""
     message = hint(await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job_id)))
     if not message.HasField("checkpoints"):
-        raise too_old("the checkpoints of finished jobs")
+        raise UnavailableError(
+            Reason.UNSUPPORTED,
+            "the coordinator runs release 0.5, which keeps no checkpoints of finished jobs",
+            next_step="Ask its admin to upgrade it.",
+        )
     return list(dict.fromkeys(state.kind for state in message.checkpoints.stored if state.kind in CHECKPOINT_KINDS))
 
 

@@ -22,7 +22,6 @@ from keyquorum.jobs.folders.digests import digests_of
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.settings import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
-from keyquorum.jobs.queue import too_old
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.record_fields import write_given
@@ -134,12 +133,9 @@ class Idempotency:
     async def committed_job(self, session: Session, progress: ProgressCallback) -> Job | None:
         """The job that has this key, unless its upload is incomplete.
 
-        Raises :class:`RefusedError` (``EXISTS``) if a job has the key with other content, also during its upload, and
-        :class:`UnavailableError` (``UNSUPPORTED``) for a coordinator of an earlier release."""
+        Raises :class:`RefusedError` (``EXISTS``) if a job has the key with other content, also during its upload."""
         owner, connection = await session.unlocked("owner"), session.connection("owner")
         answer = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=1, idempotency_tag=self.tag))
-        if hint(answer).idempotency_tag != self.tag:
-            raise too_old("idempotency keys")
         found = parts(answer, lambda page: page.jobs)
         if not found:
             return None

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from keyquorum.cluster.connection import ClientConnection
-from keyquorum.cluster.keys import KeyRecord, fetch_key, key_states
+from keyquorum.cluster.keys import KeyRecord, KeyStates, fetch_key
 from keyquorum.cluster.session import Session
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -77,7 +77,7 @@ class NewestEpoch:
         profile = self._session.profile
         if claimed is None or claimed.state != "active" or profile.has_ended(claimed.key_id, claimed.epoch):
             return False
-        return key_states(profile).may_be_presumed(claimed)
+        return KeyStates(profile).may_be_presumed(claimed)
 
     async def use[T](self, submit: Callable[[KeyRecord], Awaitable[T]]) -> T:
         """Call ``submit``, and once more if its epoch was not the newest. It must call :meth:`require_confirmed`."""

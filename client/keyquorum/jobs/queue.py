@@ -10,7 +10,7 @@ from keyquorum.cluster.connection import ClientConnection
 from keyquorum.jobs.job import Job, job_from_wire, name_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, parts, to_verify
@@ -24,17 +24,6 @@ def priority_of(value: int) -> int:
     if value not in range(-100, 101):
         raise wrong("priority", "a whole number from -100 to 100", value)
     return int(value)
-
-
-def require_retained(request: pb.SubmitRequest, accepted: UnverifiedValue[pb.Job]) -> None:
-    """Raises ``UNSUPPORTED`` if the coordinator has ignored a part of the request."""
-    job = hint(accepted)
-    if job.priority != request.priority:
-        raise too_old("priorities")
-    if request.sealed_name and job.sealed_name != request.sealed_name:
-        raise too_old("names of jobs")
-    if request.idempotency_mac and job.idempotency_mac != request.idempotency_mac:
-        raise too_old("idempotency keys")
 
 
 async def list_jobs(
@@ -56,8 +45,6 @@ async def list_jobs(
         # A search asks for whole pages, so their size tells the coordinator nothing about the matches.
         wanted = _PAGE if words else min(_PAGE, missing)
         page = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=wanted, after=after, paged=True))
-        if after and not hint(page).HasField("more"):
-            raise too_old("lists in pages")
         messages = parts(page, lambda each: each.jobs)[:wanted]
         for each in messages:
             after = hint(each).job_id
@@ -106,13 +93,4 @@ def _too_many(after: str) -> KeyquorumError:
         Reason.TOO_LARGE,
         f"the search has read {_MOST_SEARCHED:,} jobs, and there are more",
         next_step=f"Ask for fewer matches, or search the older jobs with --after {after[:26]}.",
-    )
-
-
-def too_old(what: str) -> UnavailableError:
-    """The error for a feature that the coordinator lacks."""
-    return UnavailableError(
-        Reason.UNSUPPORTED,
-        f"the coordinator runs an older release that does not support {what}",
-        next_step="Ask its admin to upgrade it.",
     )

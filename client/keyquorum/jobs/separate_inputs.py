@@ -60,16 +60,14 @@ class _Note:
 
 
 class Apart:
-    """The parts of one job. Call :meth:`plan`, :meth:`send`, :meth:`remember` after the commit, and :meth:`close`.
+    """The parts of one job. Call :meth:`plan`, :meth:`send`, :meth:`remember` after the commit, and :meth:`close`."""
 
-    Without ``allowed``, there are none: nodes of release 0.2 do not know them."""
-
-    def __init__(self, state_dir: Path, folder: JobFolder, *, allowed: bool) -> None:
+    def __init__(self, state_dir: Path, folder: JobFolder) -> None:
         self._state_dir = state_dir
         self._notes_folder = state_dir / _NOTES
         self._turns: list[UploadTurn] = []
         self._folder = folder
-        self._files = _divide(folder) if allowed else {}
+        self._files = _divide(folder)
         self._blake3: set[str] = set()
         self._names: dict[str, str] = {}
         self._notes: dict[str, _Note] = {}

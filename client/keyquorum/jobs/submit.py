@@ -32,7 +32,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.attachments import PRIVATE
 from keyquorum_core.job.candidates import CandidateKey
 from keyquorum_core.job.manifest import (
@@ -231,15 +231,10 @@ async def send(
         return await connection.unary(connection.jobs.Commit, request, waits=waits)
 
     with contextlib.closing(EncryptedFolder(folder, subjects, job, key.purpose_key("bundle"), progress)) as bundle:
-        committed = None
         if bundle.size <= min(small_bytes, _MOST_ENCLOSED):
-            try:
-                committed = await commit(bundle, await asyncio.to_thread(_whole, bundle))
-                progress(Progress(Stage.UPLOAD, bundle.size, bundle.size))
-            except StateError as error:  # a coordinator of an earlier release has taken the call, and misses the bundle
-                if error.reason is not Reason.STATE:
-                    raise
-        if committed is None:
+            committed = await commit(bundle, await asyncio.to_thread(_whole, bundle))
+            progress(Progress(Stage.UPLOAD, bundle.size, bundle.size))
+        else:
             await upload(connection, job, "bundle", bundle, progress, until=until, is_new=True)
             committed = await commit(bundle)
     await apart.remember(job)

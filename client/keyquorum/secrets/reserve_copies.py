@@ -74,7 +74,7 @@ class ReserveCopies:
         entries = [entry for entry in entries if entry[0] not in known]
         self.left = len(entries)
         if entries:
-            # A coordinator of release 0.4 ignores `replaces`. Simultaneous claims then seldom pick the same slots.
+            # The coordinator could ignore `replaces`. Simultaneous claims then seldom pick the same slots.
             random.SystemRandom().shuffle(entries)
             await self._write(stock, entries[count:], replaces=hashlib.sha256(envelope).digest())
             await asyncio.to_thread(stock.adopt, entries[:count])
@@ -109,9 +109,6 @@ class ReserveCopies:
         return to_verify(await connection.unary(connection.keys.Stock, request, patient=False)).stock
 
     def _warn(self, error: KeyquorumError) -> None:
-        if error.reason is not Reason.UNSUPPORTED:  # a coordinator of an earlier release keeps no copies
-            _LOG.warning(
-                "warning: the coordinator's spare slots for key %s are unavailable (%s).",
-                self._scope.key_id,
-                error.reason,
-            )
+        _LOG.warning(
+            "warning: the coordinator's spare slots for key %s are unavailable (%s).", self._scope.key_id, error.reason
+        )

@@ -45,8 +45,6 @@ class SearchListing:
     rows: list[HoldingRow]
     more: int
     search: str
-    judged: bool
-    """Whether custodians judge at all. They do not under a roster that sets no minimum cluster version."""
 
 
 def listing(
@@ -62,7 +60,7 @@ def listing(
     words = search.casefold().split()
     found = [row for row in rows.values() if all(word in f"{row.title} {row.id}".casefold() for word in words)]
     found.sort(key=lambda row: row.rank)
-    return SearchListing(found[:_ROWS], len(found[_ROWS:]), search, status.verified)
+    return SearchListing(found[:_ROWS], len(found[_ROWS:]), search)
 
 
 class HoldingPages:

@@ -88,7 +88,6 @@ class ConsolePages:
             keys=keys[:_ROWS],
             more=len(keys[_ROWS:]),
             wanted=wanted,
-            signed=status.verified,
             operator=client.profile.operator,
             failing={each.id: each for each in status.prospects if each.kind == "key" and each.state == "fails"},
         )

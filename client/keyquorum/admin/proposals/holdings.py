@@ -79,7 +79,7 @@ async def collect(connection: ClientConnection, profile: Profile) -> Holdings:
     status = await status_now(connection, profile, patient=True)
     keys = tuple(each for each in status.keys if not each.canary)
     unknown, uses, dependents, heirs = "", pb.ListUsesResponse(), list[Dependent](), dict[str, str]()
-    if not (status.verified and status.quorum_reachable):
+    if not status.quorum_reachable:
         unknown = "no quorum of custodians has judged the stored data sets and grants"
     try:
         uses = shown(await connection.unary(DataNoticesStub(connection.channel).ListUses, pb.ListUsesRequest()))

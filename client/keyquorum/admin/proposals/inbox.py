@@ -300,9 +300,6 @@ class Inbox:
             self._complete |= {each.digest: each.kind for each in view.complete_changes()}
             return view
 
-    tray = view
-    """The name of :meth:`view` in release 0.2."""
-
     def _restore_refusals(self, known: Register) -> None:
         """A refused request can return to a board that has lost its refusal."""
         for digest in known.requests.keys() - known.members().values():

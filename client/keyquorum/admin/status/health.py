@@ -86,7 +86,7 @@ class CustodianHealth:
     quarantines: int = 0
     policy_version: int = 0
     policy_digest: str = ""
-    """The SHA-256 of the policy bundle that it uses. Empty if it has none, or runs an older release."""
+    """The SHA-256 of the policy bundle that it uses. Empty if it has none."""
     backup_at: int | None = None
     """When it made its newest backup with seeds: 0 for never, and None if it has not reported."""
     backup_lacks: tuple[str, ...] | None = None

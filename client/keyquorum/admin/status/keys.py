@@ -12,7 +12,7 @@ from functools import lru_cache
 
 from keyquorum.admin.status.custodian_statements import StatusStatements
 from keyquorum.admin.status.findings import idle_findings, key_findings
-from keyquorum.admin.status.health import CustodianHealth, KeyHealth, custodian_health
+from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum.admin.status.replaced_holders import replaced_findings, with_replaced
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.cluster.connection import ClientConnection
@@ -65,20 +65,18 @@ class KeysStatus:
         connection: ClientConnection,
         profile: Profile,
         certificates: MutableMapping[str, KeyRecord],
-        stated: StatusStatements | None,
+        stated: StatusStatements,
         *,
         patient: bool,
     ) -> KeysStatus:
-        """The status after ``message``, the answer to a request with this digest. ``stated`` is None with an older
-        roster.
+        """The status after ``message``, the answer to a request with this digest.
 
         ``certificates`` has the verified epochs by digest. Those that no quorum lists are fetched, verified and
         added."""
         said = {each.health.custodian: each for each in message.custodians}
-        health = custodian_health if stated is None else stated.health
-        custodians = tuple(health(each, said.get(each.id), message.now) for each in profile.roster.custodians)
-        lists, list_of = ({}, {}) if stated is None else (stated.lists, stated.list_of)
-        basis = profile.roster.digest, frozenset[str]() if stated is None else stated.current
+        custodians = tuple(stated.health(each, said.get(each.id), message.now) for each in profile.roster.custodians)
+        lists, list_of = stated.lists, stated.list_of
+        basis = profile.roster.digest, stated.current
         epochs = tuple(message.epochs[:MAX_EPOCHS])
         if self.digest and self.digest == message.keys_digest:
             epochs, holds = self.epochs, {each.custodian: each.holds for each in self.custodians}
@@ -91,13 +89,13 @@ class KeysStatus:
                 return replace(self, custodians=custodians)
         claimed = {(each.key_id, each.epoch): each for each in epochs if KEY_ID.fullmatch(each.key_id)}
         serves = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
-        listed = {} if stated is None else await asyncio.to_thread(stated.epochs)
+        listed = await asyncio.to_thread(stated.epochs)
         # Liars could list a real key as a canary, or with a rule that they meet alone. So a certificate must say that.
         doubted = {where: each for where, each in listed.items() if not (each.record and each.verified)}
         unlisted = [each for where, each in claimed.items() if where not in listed]
         unlisted += [_as_listed(claimed[where], each) for where, each in doubted.items() if where in claimed]
         wanted = sorted({each.key_id for each in unlisted if each.certificate_digest not in certificates})
-        problems = {} if stated is None or serves else _not_fetched(wanted, claimed)
+        problems = {} if serves else _not_fetched(wanted, claimed)
         # After a total loss, it lists no keys until custodians return, and operators need this status to bring them.
         if REBUILDING in message.storage_problems and not serves:
             problems = dict.fromkeys(wanted, StateError(Reason.NO_QUORUM, _NOT_FETCHED))
@@ -109,7 +107,7 @@ class KeysStatus:
                 problems[key_id] = error  # the status still shows the other keys
         fetched = filter(None, (certificates.get(each.certificate_digest) for each in unlisted))
         # A quorum of an earlier roster can sign a certificate at any time, and claim to serve an erased epoch.
-        earlier = [each for each in fetched if stated and serves and each.roster_digest != profile.roster.digest]
+        earlier = [each for each in fetched if serves and each.roster_digest != profile.roster.digest]
         denied = await unproven(connection, profile, earlier)
         keys = [
             KeyHealth.unverified(each, denied[each.certificate_digest])
@@ -130,7 +128,7 @@ class KeysStatus:
         findings = [finding for key in keys for finding in key_findings(key)]
         findings += replaced_findings(keys)
         # The coordinator could drop the statements of some holders, and leave the epoch out of its own list.
-        hidden = stated.undenied(_accounted_for(keys)) if stated and serves else []
+        hidden = stated.undenied(_accounted_for(keys)) if serves else []
         incomplete = {key_id for key_id, _ in hidden}
         previous = previous_rules(profile.roster, profile.earlier.get, int(time.time()))
         complete = [key for key in keys if key.active or key.key_id not in incomplete]

@@ -14,7 +14,7 @@ from keyquorum_core.job.attachments import SOFTWARE
 
 
 def exactly(folder: JobFolder, settings: JobSettings) -> JobSettings:
-    """``settings`` with the options ``executables`` and ``pins``. Nodes of release 0.2 do not know them."""
+    """``settings`` with the options ``executables`` and ``pins``."""
     if settings.options.folder_of:  # the files are those of an array's first job, and so are these options
         return settings
     executables = executables_digest(file.name for file in folder.files if file.executable)

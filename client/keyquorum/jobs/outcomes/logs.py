@@ -138,10 +138,6 @@ async def read_log(
             raise UnavailableError(
                 Reason.TIMEOUT, f"job {job_id} has not finished yet", expected=f"within {duration(seconds)}"
             ) from None
-        except UnavailableError as error:
-            if follow or error.reason is not Reason.UNSUPPORTED:
-                raise
-            break  # an older coordinator has only the signed log
         count += len(page.pieces)
         for piece in page.pieces if invalid is None else ():
             if not key:

@@ -167,7 +167,7 @@ def pack(
         settings = exactly(folder, settings)
     reader = "a grant may name the code" if settings.options.data and not settings.private else ""
     for_carrier = not settings.private
-    settings = with_form(settings, to.roster, reader)
+    settings = with_form(settings, reader)
     prepared = prepare(
         owner,
         settings,
@@ -198,15 +198,11 @@ def pack(
     return job.job_id
 
 
-async def _any_epoch(job: JobBinding) -> None:
-    """For programs of release 0.2, which pass only a connection."""
-
-
 async def submit_packed(
     connection: ClientConnection,
     path: Path,
     progress: ProgressCallback,
-    require_usable: Callable[[JobBinding], Awaitable[None]] = _any_epoch,
+    require_usable: Callable[[JobBinding], Awaitable[None]],
 ) -> Job:
     """Submit a packed job. Repeating this is harmless. Nothing is sent if ``require_usable`` refuses its epoch."""
     with open_file(path) as file:

@@ -13,7 +13,7 @@ from keyquorum_runtime.rpc.unverified import ignored
 
 
 async def publish_mailbox(session: Session) -> None:
-    """A failure is ignored: older coordinators lack the call, and a sender is told if the key is missing."""
+    """A failure is ignored, because a sender is told if the key is missing."""
     me, connection = await session.unlocked("owner"), session.connection("owner")
     if me.delegate is not None:  # only the team's own key can read and decide requests
         return

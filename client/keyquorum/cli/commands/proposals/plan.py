@@ -104,7 +104,7 @@ def apply(
         documents = [document for document, _ in planned.documents]
         if planned.unsigned and not force:
             _require_harmless(planned.consequences)
-        # Scripts of release 0.2 repeat the command without --yes. It then signs nothing, and orders nothing.
+        # A script may repeat the command without --yes. It then signs nothing, and orders nothing.
         asks = not as_json and sys.stdin.isatty()
         if documents and not (yes or asks):
             raise RefusedError(Reason.APPROVAL, "nothing was signed", next_step="Use a terminal, or --yes.")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -11,10 +10,10 @@ import typer
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.cli.ui import output
 from keyquorum_core.times import moment, span
-from keyquorum_runtime.readiness.calendar import CalendarEntry, in_order
+from keyquorum_runtime.readiness.calendar import in_order
 
 if TYPE_CHECKING:
-    from keyquorum.sync import Client
+    pass
 
 
 def calendar(
@@ -33,11 +32,8 @@ def calendar(
         raise typer.BadParameter("choose either --ics or --json")
     with output.client_of(profile, passphrase_file) as client:
         status, cluster = client.status(), client.profile.cluster
-        own = [] if status.verified or client.profile.owner is None else list(_of_owner(client))
-    entries = in_order([*status.calendar, *own])
-    for silent in (
-        each for each in status.custodians if not each.described_at or (status.verified and not each.verified)
-    ):
+    entries = in_order(status.calendar)
+    for silent in (each for each in status.custodians if not (each.described_at and each.verified)):
         output.note(f"warning: {silent.custodian} did not answer, so its documents may expire on other dates")
     if ics:
         sys.stdout.buffer.write(icalendar(entries, cluster, status.now))
@@ -51,16 +47,3 @@ def calendar(
             source = "" if each.verified else "(unverified) "
             output.detail(f"{moment(each.at)}  {left:<10} {source}{each.what}{where}")
             output.detail(f"    Then {each.then}. {each.remedy}")
-
-
-def _of_owner(client: Client) -> Iterator[CalendarEntry]:
-    """With a roster that names no minimum cluster version, the status has no grants and services."""
-    for record in client.grants():
-        if record.state in ("active", "pending"):
-            what = f"grant {record.id} of {record.owner}/{record.name} to {record.grant.to}"
-            remedy = f"{record.owner} makes another with `keyquorum grant create`."
-            yield CalendarEntry(record.grant.not_after, "grant", what, "its jobs cannot open the data", remedy)
-    for service in client.services():
-        if service.state in ("active", "pending"):
-            remedy = "Run `keyquorum service update DIR --expires 90d`."
-            yield CalendarEntry(service.not_after, "service", f"service {service.name}", "its agents stop it", remedy)

@@ -34,10 +34,6 @@ _PLURALS = {
     "service": "services",
 }
 _SIGNED = "Custodians have just signed their states, keys and verdicts. Facts with a * are unverified."
-_SOURCES = (
-    "This command verified the certificates behind committees, quorum rules and losses. The coordinator reported"
-    " everything else; it is not verified."
-)
 
 
 def view(status: ClusterStatus, *, everything: bool = False) -> RenderableType:
@@ -75,7 +71,7 @@ class _Folded:
 
 
 def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[RenderableType]:
-    star = "*" if status.verified else ""
+    star = "*"
     # The coordinator can invent any failure.
     headline = _inline(status.headline) + ("" if status.state == "healthy" else star)
     yield Text(headline, style=_STYLES[status.state])
@@ -94,7 +90,7 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
         ("custodian", "", "state", f"calls{star}", f"p95{star}", f"skew{star}", "epochs"),
         [_custodian(each, star) for each in status.custodians],
     )
-    unsigned = {each.custodian for each in status.custodians if status.verified and not each.state_is_signed}
+    unsigned = {each.custodian for each in status.custodians if not each.state_is_signed}
     yield _table(
         ("key", "epoch", "state", "age", "rotates", "serving", "can lose"),
         [_key(key, status.now, "" if key.verified else star, unsigned) for key in _shown(status.keys)],
@@ -142,10 +138,9 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
             mark, "" if finding.verified else star, " ", (_inline(finding.about), "bold"), f": {_inline(finding.text)}"
         )
     if status.not_promised:
-        lead = "Some" if status.verified else "The roster sets no minimum cluster version, so some"
-        yield Text(f"{lead} promises do not hold yet:", style="yellow")
+        yield Text("Some promises do not hold yet:", style="yellow")
         yield from (Text(f"  {each}") for each in status.not_promised)
-    yield Group(Text(_SIGNED if status.verified else _SOURCES, style="dim"))  # no bars: it quotes no one
+    yield Group(Text(_SIGNED, style="dim"))  # no bars: it quotes no one
 
 
 def _retired(epochs: Sequence[RetiredEpoch], now: int, star: str) -> Iterator[RenderableType]:
@@ -241,7 +236,7 @@ def _jurisdiction(status: ClusterStatus, name: str) -> Sequence[Text]:
     lost = f"no quorum left for {', '.join(needing)}" if needing else "every key still has a quorum"
     if without and not needing:
         lost = "every other key still has a quorum"
-    star = "*" if status.verified and not all(each.state_is_signed for each in members) else ""
+    star = "*" if not all(each.state_is_signed for each in members) else ""
     return (
         Text(name),
         Text(f"{serving} of {len(members)}{star}", style="" if serving == len(members) else "yellow"),
