@@ -25,7 +25,7 @@ PARTS = {
     "_services": ("keyquorum.services.methods", "ServiceMethods"),
     "_data": ("keyquorum.data.methods", "DataMethods"),
     "_storage": ("keyquorum.data.storage_methods", "StorageMethods"),
-    "_migration": ("keyquorum.data.migration.methods", "MigrationMethods"),
+    "_migration": ("keyquorum.data_migration.methods", "MigrationMethods"),
     "_transfers": ("keyquorum.sharing.transfers", "TransferMethods"),
     "_keys": ("keyquorum.admin.keys.methods", "KeyMethods"),
     "_admin": ("keyquorum.admin.methods", "AdminMethods"),

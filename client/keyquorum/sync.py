@@ -28,8 +28,8 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.tls.caller_tls import renewals_ended
 
 if TYPE_CHECKING:
-    from keyquorum.jobs.executor.executor import JobExecutor
-    from keyquorum.jobs.executor.function_job import Packages
+    from keyquorum.executor.executor import JobExecutor
+    from keyquorum.executor.function_job import Packages
     from keyquorum.secrets.blocking import Cipher
 
 __all__ = ["Client", "connect"]
@@ -103,8 +103,8 @@ class Client(SyncMethods):
         The other arguments are those of :func:`keyquorum.job`, except that ``wall_seconds`` defaults to 12 hours. The
         method returns once the first job is submitted, and raises the errors of :meth:`submit`.
         """
-        from keyquorum.jobs.executor.executor import JobExecutor
-        from keyquorum.jobs.executor.job_group import ExecutorSettings
+        from keyquorum.executor.executor import JobExecutor
+        from keyquorum.executor.job_group import ExecutorSettings
 
         settings = ExecutorSettings.read(max_workers, idle, retries, packages, allow_pickle, show_output, options)
         return JobExecutor(

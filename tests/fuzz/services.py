@@ -7,12 +7,12 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
-from keyquorum.jobs.executor import serving
-from keyquorum.jobs.executor.frames import FrameExchange, JobProcessState
-from keyquorum.jobs.executor.snapshots import SampleWarning
-from keyquorum.jobs.executor.values import read_error, read_value
-from keyquorum.jobs.executor.versions import note_differences
-from keyquorum.jobs.executor.writer import describe_error
+from keyquorum.executor import serving
+from keyquorum.executor.frames import FrameExchange, JobProcessState
+from keyquorum.executor.snapshots import SampleWarning
+from keyquorum.executor.values import read_error, read_value
+from keyquorum.executor.versions import note_differences
+from keyquorum.executor.writer import describe_error
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.services.folder import read_service
 from keyquorum.services.public_file import PublicFile

@@ -17,5 +17,5 @@
 - ``notices``: tells the custodians which files depend on an epoch
 - ``file_ids``: under which ids a file is registered, and which of them it may end
 - ``key_requests``: signed requests to the custodians
-- ``migration``: moves all of an owner's data to the newest epochs
+- ``mailbox``: the key to which other owners encrypt their requests for this data
 """

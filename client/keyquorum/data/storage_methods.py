@@ -17,6 +17,7 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.encryption import describe_own
 from keyquorum.data.file_ids import note_path, registered_ids, unmatched
 from keyquorum.data.ledger_changes import DataSetChanges
+from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.name_resolution import (
     is_trusted,
     require_listed_key,
@@ -29,7 +30,6 @@ from keyquorum.data.push_pull import pull, push, start_of_body
 from keyquorum.data.sealed.key_release import rewrap_header
 from keyquorum.data.store import DataSet, Store
 from keyquorum.data.uses import require_unused, some_of
-from keyquorum.sharing.reviews.mailbox import publish_mailbox
 from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.header import DataSetDescription
 from keyquorum_core.encoding.names import SHA256_HEX

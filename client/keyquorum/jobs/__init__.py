@@ -23,5 +23,4 @@
 - ``folders``: reads a job's folder, and encrypts it
 - ``outcomes``: fetches, verifies and decrypts what a job returns
 - ``packed``: jobs that are packed without a network
-- ``executor``: calls of Python functions on a worker, and the executor
 """

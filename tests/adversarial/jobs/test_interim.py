@@ -12,7 +12,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from keyquorum.jobs.executor.values import read_value
+from keyquorum.executor.values import read_value
 from keyquorum.jobs.outcomes.logs import AGAIN, LogReader, read_log
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError, StateError

@@ -19,8 +19,8 @@ import numpy as np
 import pytest
 
 import keyquorum
+from keyquorum.executor import job_group, serving
 from keyquorum.jobs import wait_reasons
-from keyquorum.jobs.executor import job_group, serving
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from tests.support.cluster import eventually, files_in
 from tests.support.software import write

@@ -11,8 +11,8 @@ from functools import partial
 import pytest
 
 from keyquorum.aio import AsyncClient
+from keyquorum.executor import warm_job
 from keyquorum.jobs import channel
-from keyquorum.jobs.executor import warm_job
 from keyquorum.services.forwarding import Forwarder
 from keyquorum.services.public_file import PublicFile
 from keyquorum_coordinator.config import load_config

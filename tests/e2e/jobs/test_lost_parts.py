@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 import keyquorum
-from keyquorum.jobs.executor import warm_job
+from keyquorum.executor import warm_job
 from keyquorum_core.errors import UnavailableError
 from keyquorum_local.cluster import Cluster
 from tests.support import forked

@@ -16,7 +16,7 @@ import zoneinfo
 
 import numpy as np
 
-from keyquorum.jobs.executor.writer import ValuePickler
+from keyquorum.executor.writer import ValuePickler
 
 RAN = []
 """Each method of the classes below that has run."""

@@ -11,8 +11,8 @@ import pennylane as qml
 import scipy
 import torch
 
-from keyquorum.jobs.executor.values import read_value
-from keyquorum.jobs.executor.writer import ValuePickler
+from keyquorum.executor.values import read_value
+from keyquorum.executor.writer import ValuePickler
 
 
 def returned(value):

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.jobs.executor import relay, serving
-from keyquorum.jobs.executor.frames import FrameExchange, JobProcessState
-from keyquorum.jobs.executor.snapshots import SampleWarning
+from keyquorum.executor import relay, serving
+from keyquorum.executor.frames import FrameExchange, JobProcessState
+from keyquorum.executor.snapshots import SampleWarning
 from keyquorum_core.errors import MalformedError
 
 

@@ -4,8 +4,8 @@ from concurrent.futures import CancelledError, Future
 
 import pytest
 
-from keyquorum.jobs.executor.pool import CallPool, PendingCall
-from keyquorum.jobs.executor.snapshots import PickledCall
+from keyquorum.executor.pool import CallPool, PendingCall
+from keyquorum.executor.snapshots import PickledCall
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ import polars
 import pyarrow
 import pytest
 
-from keyquorum.jobs.executor import writer
-from keyquorum.jobs.executor.values import read_error, read_value, with_source_lines
+from keyquorum.executor import writer
+from keyquorum.executor.values import read_error, read_value, with_source_lines
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from tests.support.samples import results
 from tests.support.samples.results import RAN, Diverged, Fit, Hashed, Kind, numpy_values, standard_values, written

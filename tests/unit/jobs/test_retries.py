@@ -12,8 +12,8 @@ import pytest
 import keyquorum
 from keyquorum import Reason
 from keyquorum.cluster.progress import silent
+from keyquorum.executor.call_digest import call_digest
 from keyquorum.jobs import upload_turns
-from keyquorum.jobs.executor.call_digest import call_digest
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.idempotency import Idempotency, content_of, files_digest
 from keyquorum.jobs.upload_turns import UploadTurn
@@ -24,7 +24,7 @@ from tests.support.software import write
 SCRIPT = """
 import dataclasses, enum, logging, pickle, sys
 import keyquorum, numpy
-from keyquorum.jobs.executor.call_digest import call_digest
+from keyquorum.executor.call_digest import call_digest
 
 LOG, BASES = logging.getLogger("mine"), {"x", "y", "z"}
 Kind = enum.Enum("Kind", "A B")

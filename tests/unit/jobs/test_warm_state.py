@@ -10,10 +10,10 @@ import sys
 import numpy as np
 import pytest
 
-from keyquorum.jobs.executor.call_digest import call_digest
-from keyquorum.jobs.executor.inherited.environment import warn_of_missing
-from keyquorum.jobs.executor.project import Project
-from keyquorum.jobs.executor.snapshots import ValueSnapshots
+from keyquorum.executor.call_digest import call_digest
+from keyquorum.executor.inherited.environment import warn_of_missing
+from keyquorum.executor.project import Project
+from keyquorum.executor.snapshots import ValueSnapshots
 from keyquorum_core.errors import StateError
 from tests.support.software import write
 
@@ -22,13 +22,13 @@ CALLER = """
 import dataclasses, enum, functools, itertools, os, socket, subprocess, sys, types
 import numpy
 import helper
-from keyquorum.jobs.executor import program, project, snapshots, values, versions
-from keyquorum.jobs.executor.serving import HEADER, FrameKind as Frame
+from keyquorum.executor import program, project, snapshots, values, versions
+from keyquorum.executor.serving import HEADER, FrameKind as Frame
 
 listener = socket.create_server(("127.0.0.1", 0))
 address = f"127.0.0.1:{listener.getsockname()[1]}"
 job = subprocess.Popen(
-    [sys.executable, "-m", "keyquorum.jobs.executor.relay", program.PYTHON, address, "60", "hide"],
+    [sys.executable, "-m", "keyquorum.executor.relay", program.PYTHON, address, "60", "hide"],
     env={**os.environ, "KEYQUORUM_OUTPUT": "."},
 )
 file, known = listener.accept()[0].makefile("rwb"), snapshots.ValueSnapshots(project.Project([helper]), 1 << 20)
@@ -147,7 +147,7 @@ try:
 
     numpy.__version__, real_version = "0.1", numpy.__version__
     error = ValueError()
-    versions.note_differences(error, call(lambda: sys.modules["keyquorum.jobs.executor.versions"].imported_versions()))
+    versions.note_differences(error, call(lambda: sys.modules["keyquorum.executor.versions"].imported_versions()))
     assert f"numpy is 0.1 here and {real_version} in the job" in error.__notes__[0]
 finally:
     job.kill()

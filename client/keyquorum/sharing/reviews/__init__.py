@@ -3,5 +3,4 @@
 - ``methods``: the client's methods
 - ``items``: what they return, and how it is shown
 - ``code``: encrypts and reads the code of a request
-- ``mailbox``: the key to which others encrypt their requests
 """

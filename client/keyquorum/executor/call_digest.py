@@ -21,10 +21,10 @@ from typing import Any
 
 import cloudpickle
 
-from keyquorum.jobs.executor.inherited.library_settings import changed_settings
-from keyquorum.jobs.executor.pickling import RunsAsJob, is_sent_by_value
-from keyquorum.jobs.executor.project import Project
-from keyquorum.jobs.executor.variables import CACHED, class_variables
+from keyquorum.executor.inherited.library_settings import changed_settings
+from keyquorum.executor.pickling import RunsAsJob, is_sent_by_value
+from keyquorum.executor.project import Project
+from keyquorum.executor.variables import CACHED, class_variables
 from keyquorum_core.encoding.transcript import H
 
 _LABEL = "keyquorum/v1/function-call"

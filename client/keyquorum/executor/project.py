@@ -18,8 +18,8 @@ from types import CodeType, ModuleType
 from typing import Any, Final
 
 from keyquorum.cluster.arguments import wrong
-from keyquorum.jobs.executor.inherited.environment import names_read_by
-from keyquorum.jobs.executor.inherited.module_state import InitialValues
+from keyquorum.executor.inherited.environment import names_read_by
+from keyquorum.executor.inherited.module_state import InitialValues
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_runtime.disk.files import read_bytes
 

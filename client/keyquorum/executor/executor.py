@@ -14,15 +14,15 @@ from typing import Any, Final
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.session import Session
-from keyquorum.jobs.executor import serving
-from keyquorum.jobs.executor.inherited.environment import warn_of_missing
-from keyquorum.jobs.executor.job_group import ExecutorSettings, JobGroup, require_count
-from keyquorum.jobs.executor.joblib_backend import joblib_backend
-from keyquorum.jobs.executor.pickling import inner_function
-from keyquorum.jobs.executor.pool import PendingCall
-from keyquorum.jobs.executor.program import Invocation, call_each, call_seeded
-from keyquorum.jobs.executor.project import Project
-from keyquorum.jobs.executor.snapshots import PickledCall, SentValue, ValueSnapshots, seeded_states
+from keyquorum.executor import serving
+from keyquorum.executor.inherited.environment import warn_of_missing
+from keyquorum.executor.job_group import ExecutorSettings, JobGroup, require_count
+from keyquorum.executor.joblib_backend import joblib_backend
+from keyquorum.executor.pickling import inner_function
+from keyquorum.executor.pool import PendingCall
+from keyquorum.executor.program import Invocation, call_each, call_seeded
+from keyquorum.executor.project import Project
+from keyquorum.executor.snapshots import PickledCall, SentValue, ValueSnapshots, seeded_states
 from keyquorum_core.errors import MalformedError, Reason
 
 _KEPT_SHARE: Final = 8

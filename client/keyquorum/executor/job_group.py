@@ -21,14 +21,14 @@ from typing import Any, Final
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import Duration, seconds, words, wrong
 from keyquorum.cluster.session import Session
+from keyquorum.executor.frames import JobProcessState
+from keyquorum.executor.function_job import FunctionJob, Packages, program_files
+from keyquorum.executor.pool import CallPool, PendingCall
+from keyquorum.executor.program import PYTHON
+from keyquorum.executor.results.printed import shows_output
+from keyquorum.executor.snapshots import PickledCall, SampleWarning
+from keyquorum.executor.warm_job import WarmJob
 from keyquorum.jobs.channel import ChannelDialer
-from keyquorum.jobs.executor.frames import JobProcessState
-from keyquorum.jobs.executor.function_job import FunctionJob, Packages, program_files
-from keyquorum.jobs.executor.pool import CallPool, PendingCall
-from keyquorum.jobs.executor.program import PYTHON
-from keyquorum.jobs.executor.results.printed import shows_output
-from keyquorum.jobs.executor.snapshots import PickledCall, SampleWarning
-from keyquorum.jobs.executor.warm_job import WarmJob
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.job.manifest import MAX_LIFETIME, Resources
 from keyquorum_core.job.shared_fields import CHANNEL

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from keyquorum.jobs.executor.results.libraries import checked_array, exactly, zone
+from keyquorum.executor.results.libraries import checked_array, exactly, zone
 
 _SAFE_PYARROW: Final = 15
 """Earlier versions unpickle the extension types in a stream (CVE-2023-47248)."""

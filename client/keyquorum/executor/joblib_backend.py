@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from keyquorum.jobs.executor.program import Invocation
+from keyquorum.executor.program import Invocation
 
 
 def joblib_backend(

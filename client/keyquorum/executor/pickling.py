@@ -19,9 +19,9 @@ import cloudpickle
 
 from keyquorum._sync_methods import SyncMethods
 from keyquorum.aio import AsyncClient
-from keyquorum.jobs.executor.project import is_installed
-from keyquorum.jobs.executor.values import SENT_CLASSES
-from keyquorum.jobs.executor.writer import CodePickler
+from keyquorum.executor.project import is_installed
+from keyquorum.executor.values import SENT_CLASSES
+from keyquorum.executor.writer import CodePickler
 from keyquorum_core.errors import MalformedError, Reason
 
 _pickling = threading.RLock()  # cloudpickle has one list of modules for the whole process

@@ -9,14 +9,14 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, NoReturn
 
-from keyquorum.jobs.executor import serving
-from keyquorum.jobs.executor.pool import AssignedCalls, CallPool, PendingCall, stopped
-from keyquorum.jobs.executor.results.printed import Printer
-from keyquorum.jobs.executor.serving import HEADER, FrameKind
-from keyquorum.jobs.executor.snapshots import PickledCall, SampleWarning, SentValue
-from keyquorum.jobs.executor.values import read_error, read_value
-from keyquorum.jobs.executor.variables import LARGE_BUFFER, allocate
-from keyquorum.jobs.executor.versions import note_differences
+from keyquorum.executor import serving
+from keyquorum.executor.pool import AssignedCalls, CallPool, PendingCall, stopped
+from keyquorum.executor.results.printed import Printer
+from keyquorum.executor.serving import HEADER, FrameKind
+from keyquorum.executor.snapshots import PickledCall, SampleWarning, SentValue
+from keyquorum.executor.values import read_error, read_value
+from keyquorum.executor.variables import LARGE_BUFFER, allocate
+from keyquorum.executor.versions import note_differences
 from keyquorum_core.channel import MAX_RECORD
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_runtime.caller.channel import Channel

@@ -13,7 +13,7 @@ from concurrent.futures import CancelledError, Future
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from keyquorum.jobs.executor.snapshots import PickledCall
+from keyquorum.executor.snapshots import PickledCall
 from keyquorum_core.cache import Cache
 
 _AHEAD_SECONDS: Final = 0.5

@@ -15,12 +15,12 @@ from collections.abc import Callable, Iterable
 from types import FunctionType
 from typing import Any, Final, cast
 
-from keyquorum.jobs.executor.results import libraries, tables
-from keyquorum.jobs.executor.results.classes import Classes, fill, has_active_methods, needs_pickle
-from keyquorum.jobs.executor.results.limits import CopyBudget, check_opcodes
-from keyquorum.jobs.executor.writer import PLAIN_CLASSES
+from keyquorum.executor.results import libraries, tables
+from keyquorum.executor.results.classes import Classes, fill, has_active_methods, needs_pickle
+from keyquorum.executor.results.limits import CopyBudget, check_opcodes
+from keyquorum.executor.writer import PLAIN_CLASSES
 
-WRITERS: Final = ("keyquorum_calls.writer", "keyquorum.jobs.executor.writer")
+WRITERS: Final = ("keyquorum_calls.writer", "keyquorum.executor.writer")
 """The writer's module in a job, and where keyquorum is installed."""
 _FORMS: Final = libraries.FORMS | tables.FORMS
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes, bytearray})

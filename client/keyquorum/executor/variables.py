@@ -1,7 +1,7 @@
 """The global and class variables of a warm job. keyquorum need not be installed there.
 
 Rule: a variable keeps its value in the job until the caller changes it. If both have changed the same object in place,
-neither value is right, so the call fails. :mod:`keyquorum.jobs.executor.snapshots` is the caller's side.
+neither value is right, so the call fails. :mod:`keyquorum.executor.snapshots` is the caller's side.
 """
 
 from __future__ import annotations
@@ -209,7 +209,7 @@ class _Unpickler(pickle.Unpickler):
         if (module, name) == ("cloudpickle.cloudpickle", "_make_skeleton_class"):
             return _empty_class
         # This package has another name in a job.
-        return super().find_class(re.sub(r"^keyquorum\.jobs\.executor(?=\.)", __package__, module), name)
+        return super().find_class(re.sub(r"^keyquorum\.executor(?=\.)", __package__, module), name)
 
     def persistent_load(self, reference: Any) -> Any:
         """An object of an earlier snapshot."""

@@ -20,17 +20,17 @@ import cloudpickle
 
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import Duration, JobId
-from keyquorum.jobs.executor import program
-from keyquorum.jobs.executor.call_digest import call_digest
-from keyquorum.jobs.executor.function_job import FunctionJob, Packages, program_files
-from keyquorum.jobs.executor.inherited.environment import warn_of_missing
-from keyquorum.jobs.executor.pickling import RunsAsJob
-from keyquorum.jobs.executor.project import Project, check_modules
-from keyquorum.jobs.executor.results.failures import explain
-from keyquorum.jobs.executor.results.printed import Printer, shows_output
-from keyquorum.jobs.executor.snapshots import SampleWarning, ValueSnapshots
-from keyquorum.jobs.executor.values import read_error, read_value, with_source_lines
-from keyquorum.jobs.executor.versions import note_differences
+from keyquorum.executor import program
+from keyquorum.executor.call_digest import call_digest
+from keyquorum.executor.function_job import FunctionJob, Packages, program_files
+from keyquorum.executor.inherited.environment import warn_of_missing
+from keyquorum.executor.pickling import RunsAsJob
+from keyquorum.executor.project import Project, check_modules
+from keyquorum.executor.results.failures import explain
+from keyquorum.executor.results.printed import Printer, shows_output
+from keyquorum.executor.snapshots import SampleWarning, ValueSnapshots
+from keyquorum.executor.values import read_error, read_value, with_source_lines
+from keyquorum.executor.versions import note_differences
 from keyquorum.jobs.idempotency import CallKey, check_key
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum.jobs.submitted import SubmittedJob

@@ -22,12 +22,12 @@ from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleT
 from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from keyquorum.jobs.executor import variables
-from keyquorum.jobs.executor.inherited.environment import names_read_by
-from keyquorum.jobs.executor.inherited.library_settings import Settings, changed_settings
-from keyquorum.jobs.executor.pickling import CallPickler, RunsAsJob, global_names, is_sent_by_value, pickling
-from keyquorum.jobs.executor.project import Project
-from keyquorum.jobs.executor.variables import Place
+from keyquorum.executor import variables
+from keyquorum.executor.inherited.environment import names_read_by
+from keyquorum.executor.inherited.library_settings import Settings, changed_settings
+from keyquorum.executor.pickling import CallPickler, RunsAsJob, global_names, is_sent_by_value, pickling
+from keyquorum.executor.project import Project
+from keyquorum.executor.variables import Place
 from keyquorum_core.cache import Cache
 from keyquorum_core.job.file_hash import FileHash
 

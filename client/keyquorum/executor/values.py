@@ -1,7 +1,7 @@
 """Reads a function's return value or exception.
 
 A pickle can run any code. The job's packages wrote this one, and it is read next to the owner's keys. By default it may
-therefore only contain data (:mod:`keyquorum.jobs.executor.results`). A hostile value can still use much time.
+therefore only contain data (:mod:`keyquorum.executor.results`). A hostile value can still use much time.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakSet
 
-from keyquorum.jobs.executor.results.classes import Classes, fill
-from keyquorum.jobs.executor.results.libraries import exactly
-from keyquorum.jobs.executor.results.printed import remove_escapes
-from keyquorum.jobs.executor.results.tree import WRITERS, ArrayUnpickler, forms_with, read_data
-from keyquorum.jobs.executor.writer import SCALARS, SENT_FILES
+from keyquorum.executor.results.classes import Classes, fill
+from keyquorum.executor.results.libraries import exactly
+from keyquorum.executor.results.printed import remove_escapes
+from keyquorum.executor.results.tree import WRITERS, ArrayUnpickler, forms_with, read_data
+from keyquorum.executor.writer import SCALARS, SENT_FILES
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, printable
 
 SENT_CLASSES: Final[WeakSet[type]] = WeakSet()

@@ -18,12 +18,12 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.concurrency import DATA_SETS_AT_ONCE
 from keyquorum.data.encryption import describe_own
 from keyquorum.data.file import DataFile
-from keyquorum.data.migration.moves import Moves
-from keyquorum.data.migration.outcome import Migration, MigrationItem
 from keyquorum.data.sealed.sealing import read_sealing_key
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import DataSet
 from keyquorum.data.uses import some_of
+from keyquorum.data_migration.moves import Moves
+from keyquorum.data_migration.outcome import Migration, MigrationItem
 from keyquorum.services.methods import ServiceMethods
 from keyquorum.services.record import ServiceRecord
 from keyquorum_core.errors import KeyquorumError

@@ -22,5 +22,4 @@
 - ``warm_job``: reaches and verifies one job
 - ``frames``: sends it calls, and reads the answers
 - ``call_digest``: tells whether a repeated call is the same one
-- ``decorator``: submits a call, and waits for its value
 """

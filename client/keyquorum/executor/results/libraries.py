@@ -13,8 +13,8 @@ import zoneinfo
 from collections.abc import Callable
 from typing import Any, Final
 
-from keyquorum.jobs.executor.writer import FACTORIES
-from keyquorum.jobs.executor.writer_libraries import SPARSE_CLASSES, TENSOR_TYPES
+from keyquorum.executor.writer import FACTORIES
+from keyquorum.executor.writer_libraries import SPARSE_CLASSES, TENSOR_TYPES
 
 _MAX_DIMENSIONS: Final = 64
 

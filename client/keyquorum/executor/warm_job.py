@@ -13,12 +13,12 @@ from typing import Final
 
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.session import Session
+from keyquorum.executor.frames import FrameExchange, JobProcessState
+from keyquorum.executor.pool import AssignedCalls, CallPool, PendingCall
+from keyquorum.executor.results.failures import cause_of, explain, remedy_for
+from keyquorum.executor.serving import LAST_CALL, NUMBER
+from keyquorum.executor.snapshots import PickledCall
 from keyquorum.jobs.channel import AttestedChannel, ChannelDialer, Proven
-from keyquorum.jobs.executor.frames import FrameExchange, JobProcessState
-from keyquorum.jobs.executor.pool import AssignedCalls, CallPool, PendingCall
-from keyquorum.jobs.executor.results.failures import cause_of, explain, remedy_for
-from keyquorum.jobs.executor.serving import LAST_CALL, NUMBER
-from keyquorum.jobs.executor.snapshots import PickledCall
 from keyquorum.jobs.job import FINAL_STATES, own_manifest
 from keyquorum.jobs.outcomes.outcome import outcome_from_bytes
 from keyquorum.jobs.outcomes.results import JobFailedError, Result
