@@ -15,5 +15,4 @@
 - ``tracing``: OpenTelemetry traces of jobs
 - ``extras``: reports that optional packages are not installed
 - ``messages``: reads the protobuf messages of peers
-- ``timestamps``: times as text
 """

@@ -11,7 +11,7 @@ from keyquorum.cluster import changes, key_release
 from keyquorum.data import key_requests
 from keyquorum.data.formats import keyed
 from keyquorum.data.sealed import key_release as opening
-from keyquorum.jobs import methods
+from keyquorum.jobs import submission
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError, Reason
 from tests.support.bed.cluster import (
@@ -141,8 +141,8 @@ async def test_a_delegate_sends_no_files_under_a_key_of_an_earlier_roster(scene,
     async with connect(scene) as alice:
         await alice.team_add("bob", until="1d", identity=folder / "bob.pub.json")
     async with bobs_profile(scene, 'acts_for = "alice"\n') as bob:
-        monkeypatch.setattr(methods, "require_retained", meanwhile)  # it gets the answer to Submit
-        monkeypatch.setattr(methods, "send", send)
+        scene.wire.rewrite("Jobs/Submit", meanwhile)
+        monkeypatch.setattr(submission, "send", send)
         with pytest.raises(KeyquorumError):
             await bob.submit(job_folder(tmp_path / "job"), key="key-1")
 

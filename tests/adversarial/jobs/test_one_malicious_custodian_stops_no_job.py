@@ -6,13 +6,12 @@ import dataclasses
 import hashlib
 import io
 from itertools import permutations
-from unittest.mock import Mock
 
 import pytest
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from keyquorum.jobs.methods import JobMethods
+from keyquorum.jobs.submission import warn_of_doubts
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.derivation import Combination, Combiner, DerivedKey, key_check
 from keyquorum_core.errors import Reason
@@ -172,7 +171,7 @@ def test_the_client_promises_a_run_only_if_the_right_key_is_a_candidate(caplog, 
         combiner.add(name, values)
     opened = combiner.conclude()
     assert (combined(quorum, {}).key in (opened.key, *opened.others)) == is_promised
-    JobMethods._warn(Mock(), "job", opened)
+    warn_of_doubts("job", opened)
     assert ("The job runs" in caplog.text) == is_promised
 
 

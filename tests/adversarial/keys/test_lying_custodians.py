@@ -158,9 +158,9 @@ async def test_regions_need_a_quorum_and_are_only_a_hint(scene, monkeypatch):
     await probe(scene)
     async with connect(scene) as client:
         connection = client._session.connection("owner")
-        assert await Regions().spell(connection, [true, true.swapcase()]) == (true,)
+        assert await Regions().spell(connection, [true, true.swapcase()], client.profile) == (true,)
         monkeypatch.setattr(connection, "unary", AsyncMock(side_effect=NO))
-        assert await Regions().spell(connection, [true]) == (true,)
+        assert await Regions().spell(connection, [true], client.profile) == (true,)
 
 
 async def test_a_returning_custodian_lacks_only_known_epochs(scene, monkeypatch):

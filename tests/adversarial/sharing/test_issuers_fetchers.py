@@ -9,7 +9,7 @@ import pytest
 
 from keyquorum.addons.collateral.issuer_keys import merged
 from keyquorum.addons.collateral.key_sets import IssuerAccess, fetch_keys, read_keys
-from keyquorum.admin.proposals.planning import _issuer, _require_fetchers_known
+from keyquorum.admin.proposals.planning import _issuer
 from keyquorum_coordinator.sharing.issuer_keys import FetchedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -156,8 +156,7 @@ def test_a_token_that_cannot_be_sent_is_not_shown(tmp_path):
     assert "-secret" not in str(error)
 
 
-def test_a_plan_names_a_fetcher_by_its_key_file_and_only_under_release_4(tmp_path):
+def test_a_plan_names_a_fetcher_by_its_key_file(tmp_path):
     (tmp_path / "fetcher.pub.json").write_text(json.dumps({"identity": b64(FETCHER.public.to_bytes())}))
     entry = _issuer("eks", {"url": "https://a.example", "fetcher": "fetcher.pub.json"}, tmp_path)
     assert entry == _issuer("eks", entry, tmp_path) == entry | {"fetcher": FETCHER.public.fingerprint}
-    refused(Reason.UNSUPPORTED, lambda: _require_fetchers_known(SimpleNamespace(is_at_least=lambda _: False)))

@@ -51,9 +51,8 @@ def test_a_grant_that_goes_on_is_not_reported_as_replaced(room, caplog, differs)
     leaky, fixed = room.job(COPY, data), room.job(clean_room.START, data)
     first, second = {"regions": room.running.region}, {"regions": "JP"}
     if differs == "code":
-        first, second = ({"entrypoint_sha256": ward.grant_digest(x, legacy=True)} for x in (leaky, fixed))
-        second["legacy"] = True
-    ward.grant_create(differs, to="alice", until="1d", legacy=True, **first)
+        first, second = ({"entrypoint_sha256": ward.grant_digest(x)} for x in (leaky, fixed))
+    ward.grant_create(differs, to="alice", until="1d", **first)
     new = ward.grant_create(differs, to="alice", until="1d", **second)
     assert (new.state, new.replaces) == ("active", ())
     assert "replaces grant" not in caplog.text

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keyquorum.jobs.queue import list_jobs, require_retained
+from keyquorum.jobs.queue import list_jobs
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
@@ -116,14 +116,6 @@ async def test_a_search_ends_although_the_coordinator_lists_jobs_for_ever(owner,
 async def test_the_coordinator_stores_nothing_else_as_a_name(owner, alice):
     request = pb.SubmitRequest(manifest=owner.manifest()[1], sealed_name=b"x" * 5000)
     assert (await refusal(alice.jobs.Submit(request))).reason is Reason.MALFORMED
-
-
-@pytest.mark.slow
-async def test_a_submit_fails_if_an_older_coordinator_drops_its_name(owner, alice):
-    job = await submit(alice, owner)
-    accepted = await alice.jobs.Get(pb.GetJobRequest(job_id=job))
-    with pytest.raises(KeyquorumError, match="does not support names of jobs"):
-        require_retained(pb.SubmitRequest(sealed_name=seal_name("lost", owner.identity, job)), accepted)
 
 
 async def test_jobs_of_one_second_are_listed_newest_first_on_every_page(owner, alice):

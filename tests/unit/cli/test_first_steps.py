@@ -83,6 +83,5 @@ def test_key_show_counts_the_files_of_the_active_epoch(monkeypatch, capsys):
     client.key_dependents.return_value = [Dependent("demo", 1, "alice", 1, 0)]
     monkeypatch.setattr(output, "client_of", lambda *_: client)
     monkeypatch.setattr(key, "show_epoch", Mock())
-    monkeypatch.setattr(key, "protocol_of", Mock())
     key.show("demo")
     assert "Under epoch 1: 1 file of alice." in capsys.readouterr().out

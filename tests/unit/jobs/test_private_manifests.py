@@ -17,7 +17,6 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.private import conceal, find_private, reveal
 from keyquorum_core.job.service import Service
 from tests.support.ceremonies import refused
-from tests.support.client_world import the_world
 from tests.support.samples import signed_vectors
 from tests.support.samples.marks import forms_of
 
@@ -102,21 +101,18 @@ def test_the_private_part_is_found_in_its_bundle(names):
 
 
 @pytest.mark.parametrize(
-    ("release", "wish", "reader", "outcome"),
+    ("wish", "reader", "outcome"),
     [
-        ("0.4", None, "", (True, 2, False)),
-        ("0.4", None, "a grant names the code", (False, 2, True)),
-        ("0.4", False, "a grant names the code", (False, 2, False)),
-        ("0.4", True, "a grant names the code", "a grant names the code"),
-        ("0.3", None, "", (False, 1, False)),
-        ("0.3", True, "", "releases before 0.4"),
+        (None, "", (True, 2, False)),
+        (None, "a grant names the code", (False, 2, True)),
+        (False, "a grant names the code", (False, 2, False)),
+        (True, "a grant names the code", "a grant names the code"),
     ],
 )
-def test_a_manifest_is_public_only_with_a_warning_or_by_its_owners_wish(release, wish, reader, outcome, caplog):
-    roster = replace(the_world().roster, oldest_release=release)
+def test_a_manifest_is_public_only_with_a_warning_or_by_its_owners_wish(wish, reader, outcome, caplog):
     if isinstance(outcome, str):
         with pytest.raises(KeyquorumError, match=outcome):
-            with_form(JobSettings(private=wish), roster, reader)
+            with_form(JobSettings(private=wish), reader)
         return
-    chosen = with_form(JobSettings(private=wish), roster, reader)
+    chosen = with_form(JobSettings(private=wish), reader)
     assert (chosen.private, chosen.options.version, "not secret" in caplog.text) == outcome
