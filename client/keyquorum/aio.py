@@ -152,7 +152,20 @@ def present_profile(given: str | os.PathLike[str] | Profile | None) -> Profile:
         profile = load_profile(path)
     if profile.path is not None and not profile.roster_sources and has_joined(profile.path):
         profile.roster_sources.append(_Board(profile.path))
+    if not profile.roster.is_migrated:
+        _follow_migration(profile)
     return profile
+
+
+def _follow_migration(profile: Profile) -> None:
+    """If this fails, work without a network is still possible, and the first call to the cluster is refused."""
+    from keyquorum.admin.proposals.custodians import run_in_thread
+    from keyquorum.migration.profiles import follow_migration
+
+    try:
+        run_in_thread(follow_migration(profile))
+    except KeyquorumError as error:
+        logging.getLogger("keyquorum").warning("could not look for a migrated roster: %s", error.message)
 
 
 def _ask_board(path: Path) -> None:

@@ -158,7 +158,9 @@ def load_roster(config: WorkerConfig, clock: Callable[[], float] = time.time, *,
     operators, threshold = parse_operators(read_bytes(config.operators, "operators file"))
     envelope = read_bytes(config.roster, "the roster", 2 * MAX_ROSTER)
     now = min(int(clock()), peek_roster(envelope).expires_at - 1) if ended else int(clock())
-    return open_roster(envelope, operators, threshold, now, cluster=config.cluster)
+    roster = open_roster(envelope, operators, threshold, now, cluster=config.cluster)
+    roster.require_migrated()
+    return roster
 
 
 def sources_in(sections: bytes, directory: Path) -> Collection:

@@ -173,7 +173,14 @@ class ClientConnection(CoordinatorConnection):
             await super().close()
 
     async def ready(self, *, patient: bool = True) -> None:
-        """A workload gets a token and logs in, unless it has done so. It then renews both in the background."""
+        """Precedes every call. Raises the error of :meth:`Roster.require_migrated`.
+
+        A workload gets a token and logs in, unless it has done so. It then renews both in the background."""
+        self._shared.roster.require_migrated()
+        await self.log_in_workload(patient=patient)
+
+    async def log_in_workload(self, *, patient: bool) -> None:
+        """The part of :meth:`ready` that any roster permits."""
         if (workload := self._workload) is None:
             return
         if not workload.is_usable(self._shared.roster, self.clock()):

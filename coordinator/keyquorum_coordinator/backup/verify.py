@@ -25,7 +25,7 @@ from keyquorum_coordinator import migrations
 from keyquorum_coordinator.backup.create import files_outside
 from keyquorum_coordinator.backup.file import About
 from keyquorum_coordinator.backup.restore import Places, RestoredCoordinator, restore_backup, unreadable_store
-from keyquorum_coordinator.config import CoordinatorConfig, load_config, load_trust
+from keyquorum_coordinator.config import CoordinatorConfig, load_config, read_trust
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED, JobState
 from keyquorum_coordinator.jobs.stored.uploads import object_path
 from keyquorum_coordinator.ledger.restoring.newest_file import pending_restore_id
@@ -71,7 +71,7 @@ def verify_backup(source: BinaryIO, passphrase: str, store: str, *, now: int, re
     with tempfile.TemporaryDirectory(prefix="keyquorum-verify-") as folder:
         restored = restore_backup(source, passphrase, Path(folder), Places(store, is_rehearsal=True), anyway=False)
         config = load_config(Path(folder))
-        roster = load_trust(config, now).roster
+        roster = read_trust(config, now).roster
         check_log_key(load_log_key(config.path(config.log_key)).keys, roster.log_key)
         checkpoint = verify_log(config, lambda done, total: None, may_be_old=True).checkpoint
         verified = VerifiedBackup(restored.about, restored.folder_at, checkpoint.size)

@@ -23,6 +23,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.index import durable_objects
 from keyquorum_coordinator.storage.index.records import RecordWriter
 from keyquorum_coordinator.storage.plain_sql import within
+from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
@@ -195,6 +196,11 @@ class ChangeContents:
             if (envelope := await self._copy_to_serve(roster.digest, before)) is not None:
                 found[roster.digest] = await unpadded(envelope)
             roster = before
+        # A profile may have missed rosters from before the migration, which are not in the ledger.
+        if after + len(found) < self._fanout.roster.version:
+            for envelope in await self._database.read(lambda session: older_rosters(session, self._fanout.roster)):
+                if (earlier := peek_roster(envelope)).version > after:
+                    found.setdefault(earlier.digest, envelope)
         # Custodians install a roster before the coordinator does.
         reached = [self._fanout.roster]
         while reached:

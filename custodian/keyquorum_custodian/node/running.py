@@ -15,6 +15,7 @@ from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import leftover_warnings
+from keyquorum_custodian.node.folder import load_roster
 from keyquorum_custodian.node.parts import CustodianParts
 from keyquorum_custodian.renewal import prepared
 from keyquorum_custodian.tls_files import make_offer, tls_warnings
@@ -33,6 +34,8 @@ def open_node(
     """Open a custodian's folder. ``secret`` opens its keystore. Raises the error of the check that failed, after
     closing the keystore."""
     config = load_config(directory)
+    # Opening a keystore upgrades it. A cluster that has not migrated may still need its previous release.
+    load_roster(config, int(clock()))
     return assemble(config, keystore.open(config.keystore, secret, module=config.pkcs11_module), clock)
 
 

@@ -44,8 +44,6 @@ def _protections(layout: Layout) -> Iterator[Difference]:
         yield Difference(
             "operator_threshold", f"{roster.operator_threshold} of {len(roster.operators)}", "such as 2 of 3"
         )
-    if not roster.oldest_release:
-        yield Difference("oldest_release", "none", "named in the roster")
     if not JoiningStore(layout.coordinator).begun:
         yield Difference("changes", "installed by hand", "cluster apply")
 

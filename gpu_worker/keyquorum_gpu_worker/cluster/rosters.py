@@ -117,6 +117,7 @@ class RosterInUse:
             # The pinned operators can include removed ones, or have a threshold that was raised since.
             self._require_present([operators[name] for name in open_signed_roster(envelope, operators, threshold)[1]])
             self._require_same_cluster(found)
+            found.require_migrated()
         except KeyquorumError as error:
             log.warning("the coordinator has a newer roster that this worker does not accept", **error.as_dict())
             return

@@ -139,7 +139,7 @@ def test_a_roster_is_assembled_shown_and_verified(
     same = ["roster", "create", "--cluster=demo", f"--quorum={tmp_path}/rule.yaml", "--log-url=https://log.example"]
     same += [f"--operator-key={keys}/oscar.key.json", f"--coordinator-cert={tmp_path}/main.pem"]
     same += [f"--log-key={tmp_path}/log.vkey"]
-    line = [*same, "--oldest-release=0.1", f"--out={roster}", *(f"--card={card}" for card in cards)]
+    line = [*same, f"--out={roster}", *(f"--card={card}" for card in cards)]
     assert run([*line, "--operators-out", str(operators), "--json"]) == 0
     made = json.loads(capsys.readouterr().out)
     assert [each["id"] for each in made["custodians"]] == ["ch-1", "de-1", "is-1"]

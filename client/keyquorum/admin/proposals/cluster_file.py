@@ -131,7 +131,6 @@ class ClusterFile(SettingsTable):
     unchanged."""
     log_url: Annotated[str | None, text(2048), _RULES] = None
     """A new URL for the ledger's readers. Default: unchanged."""
-    # YAML reads 0.3 as a number.
+    # YAML reads 0.4 as a number.
     oldest_release: Annotated[str | None, either(TEXT, NUMBER).then(str), _RULES] = None
-    """``0.4``; or ``0.3`` or ``0.1`` for a cluster with older nodes. It [cannot be
-    lowered](../guides/operator/upgrading.md). Default: unchanged."""
+    """The minimum cluster version. Only ``0.4`` is accepted. Default: ``0.4``."""

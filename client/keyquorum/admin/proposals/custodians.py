@@ -132,8 +132,13 @@ def as_operator[T](path: Path, work: Callable[[ClientConnection, Profile], Await
         finally:
             await connection.close()
 
+    return run_in_thread(run())
+
+
+def run_in_thread[T](work: Coroutine[None, None, T]) -> T:
+    """Blocks until ``work`` has ended on the event loop of another thread."""
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(_run, run()).result()
+        return thread.submit(_run, work).result()
 
 
 def _run[T](work: Coroutine[None, None, T]) -> T:

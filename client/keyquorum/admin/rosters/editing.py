@@ -13,7 +13,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.operators.enrolment import open_card
-from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster, sign_roster
+from keyquorum_core.operators.roster import MAX_ROSTER, RELEASE, Roster, peek_roster, sign_roster
 from keyquorum_core.operators.roster_entries import IndependentWitness, Operator
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -58,12 +58,11 @@ def assemble_roster(
     log_url: str,
     witnesses: Sequence[IndependentWitness] = (),
     witnesses_needed: int | None = None,
-    oldest_release: str | None = None,
 ) -> SignedRoster:
     """Make the first roster of a cluster from the custodians' cards, and sign it with ``signers``.
 
-    Times are unix seconds. ``log_key`` is the line in the coordinator's ``log.vkey``. Without it, the cluster cannot
-    release keys yet. ``witnesses_needed`` defaults to more than half of the ``witnesses``.
+    Times are unix seconds. ``log_key`` is the line in the coordinator's ``log.vkey``. ``witnesses_needed`` defaults to
+    more than half of the ``witnesses``.
 
     Raises :class:`RefusedError` for a card of another cluster or without its custodian's signature, and
     :class:`MalformedError` for values that a roster cannot have.
@@ -79,12 +78,11 @@ def assemble_roster(
         operators=tuple(Operator(name, identity) for name, identity in operators.items()),
         operator_threshold=operator_threshold,
         coordinator_tls=tuple(coordinator_tls),
-        log_key=LogKeys.parse(log_key) if log_key else None,
+        log_key=LogKeys.parse(log_key),
         log_url=log_url,
         independent=tuple(witnesses),
         witnesses_needed=_needed(witnesses, witnesses_needed),
-        # Without a ledger, nothing can decide.
-        oldest_release=minimum_version_after(None, oldest_release) if log_key or oldest_release else "",
+        oldest_release=RELEASE,
     )
     return SignedRoster(roster, sign_roster(roster, signers))
 
@@ -137,7 +135,7 @@ def change_roster(
     custodians, by their ids. Everything else stays as it is. The new version is valid when enough operators of both
     versions have signed it.
 
-    Raises the errors of :func:`assemble_roster`.
+    Raises the errors of :func:`assemble_roster` and :func:`minimum_version_after`.
     """
     entries = {each.id: each for each in current.custodians}
     for name in drop:

@@ -1,50 +1,25 @@
-"""The minimum cluster version that a roster permits, and the nodes that raising it would lock out."""
+"""The minimum cluster version of a new roster."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
-from typing import Final
-
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.operators.roster import RELEASE, RELEASES, Roster
-
-_FIRST: Final = "0.1"
-"""A roster that permits the first release names no oldest one."""
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.operators.roster import RELEASE, Roster
 
 
 def minimum_version_after(current: Roster | None, wanted: str | None) -> str:
-    """The ``oldest_release`` of the roster after ``current``, or of a first roster. None asks for the default.
+    """The ``oldest_release`` of the roster after ``current``, or of a first roster. No role accepts any other.
 
-    Raises :class:`MalformedError` for an unknown release, and :class:`RefusedError` (``ROSTER``) for a lower one.
+    The successor of an older roster migrates the cluster, so the operators must ask for it with ``wanted``. Raises the
+    error of :meth:`Roster.require_migrated` if they do not, and :class:`MalformedError` for another release.
     """
-    if wanted is None:
-        return current.oldest_release if current else RELEASE
-    known = (_FIRST, *RELEASES)
-    if wanted not in known:
+    if wanted is None and current is not None:
+        current.require_migrated()
+    if wanted not in (None, RELEASE):
         raise MalformedError(
-            Reason.MALFORMED, "unknown minimum cluster version", expected=" or ".join(known), actual=ascii(wanted[:16])
+            Reason.MALFORMED,
+            "no node runs under this minimum cluster version",
+            expected=RELEASE,
+            actual=ascii(str(wanted)[:16]),
+            next_step=f"Write {RELEASE}, or leave the setting out.",
         )
-    if current and _numbers(wanted) < _numbers(current.oldest_release):
-        raise RefusedError(
-            Reason.ROSTER,
-            "the minimum cluster version cannot be lowered",
-            expected=current.oldest_release,
-            actual=wanted,
-            next_step="Upgrade the older nodes.",
-        )
-    return "" if wanted == _FIRST else wanted
-
-
-def older_nodes(versions: Mapping[str, str], release: str) -> list[str]:
-    """The nodes whose version is unknown or below ``release``, each with its version. ``versions`` are by name."""
-    return [
-        f"{name} ({version or 'no answer'})"
-        for name, version in versions.items()
-        if _numbers(version) < _numbers(release)
-    ]
-
-
-def _numbers(version: str) -> tuple[int, ...]:
-    found = re.match(r"([0-9]+)\.([0-9]+)", version)
-    return tuple(map(int, found.groups())) if found else ()
+    return RELEASE

@@ -20,7 +20,6 @@ from keyquorum.cli.commands.proposals.inbox import (
     show_changes,
     show_state,
 )
-from keyquorum.cli.commands.rosters.roster import warn_of_older_nodes
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError, printable
 from keyquorum_runtime.terminal.durations import duration
@@ -177,7 +176,6 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
         show_changes(document.title, "(proposed already)" if document.signers else "", changes)
     roster = next((each.roster for each in documents if each.kind == "roster"), None)
     if roster and chain:
-        warn_of_older_nodes(chain[-1].roster, roster, inbox.profile)
         _warn_of_needed_newcomers(chain[-1].roster, roster)
     if roster and (not chain or chain[-1].roster.quorum_of() != roster.quorum_of()):
         show_limits(decisions(roster.quorum_of(), cosigners=MAX_COSIGNERS))

@@ -15,7 +15,6 @@ from keyquorum.cli.commands.rosters.roster import (
     show_roster,
     show_unfinished,
     warn_of_lost_holders,
-    warn_of_older_nodes,
 )
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.lists import by_name
@@ -59,7 +58,7 @@ def change(
     witnesses_needed: WitnessesNeededOption = None,
     oldest_release: Annotated[
         str | None,
-        typer.Option(metavar="RELEASE", help="Raise the minimum cluster version, to 0.3 or 0.4."),
+        typer.Option(metavar="0.4", help="Make the roster for `keyquorum-coordinator migrate` yourself."),
     ] = None,
     certificates: Annotated[
         bool,
@@ -173,7 +172,11 @@ def change(
     warn_of_lost_holders(known, made.roster)
     write_new(out, made.envelope, private=False)
     show_unfinished(made.envelope, out, known, as_json)
-    warn_of_older_nodes(known, made.roster, profile)
+    if not known.is_migrated:
+        output.note(
+            f"This roster migrates the cluster. Give it to no other node before `keyquorum-coordinator migrate {out}`"
+            " has installed it."
+        )
 
 
 def merge(
@@ -249,7 +252,7 @@ def follow(
         loaded, given = load_profile(path, expired=True), [peek_roster(each) for each in envelopes]
         known, digests = loaded.roster, [each.digest for each in given]
         # The profile may have followed the custodians already.
-        pinned = digests.index(known.digest) + 1 if known.cluster_id and known.digest in digests else 0
+        pinned = digests.index(known.digest) + 1 if known.digest in digests else 0
         if decided is not None:
             newest = leave_lost_roster(path, envelopes, decided.strip().lower())
             output.note("Restart the programs that use this profile.")

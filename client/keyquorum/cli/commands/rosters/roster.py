@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.ui import output
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_runtime.terminal.durations import expires_option
 
 if TYPE_CHECKING:
@@ -24,8 +24,7 @@ WitnessOption = Annotated[
     typer.Option(
         "--witness",
         metavar="NAME,URL,KEYS",
-        help="An independent witness of the ledger. KEYS is its verifier key, or a file with it. Repeatable."
-        " First update all nodes to a release that supports witnesses in rosters: older releases refuse such a roster.",
+        help="An independent witness of the ledger. KEYS is its verifier key, or a file with it. Repeatable.",
     ),
 ]
 WitnessesNeededOption = Annotated[
@@ -46,10 +45,7 @@ def create(
     operator_key: Annotated[list[Path], typer.Option(help="Private key file of an operator who signs. Repeatable.")],
     coordinator_cert: Annotated[list[Path], typer.Option(help="TLS certificate of a coordinator (PEM). Repeatable.")],
     out: Annotated[Path, typer.Option(help="File for the roster. It must not exist yet.")],
-    log_key: Annotated[
-        Path | None,
-        typer.Option(help="The coordinator's log.vkey. Without it, custodians release no keys."),
-    ] = None,
+    log_key: Annotated[Path, typer.Option(help="The coordinator's log.vkey.")],
     log_url: Annotated[
         str, typer.Option(help="URL where the ledger can be read (http or https), without a slash at the end.")
     ] = "",
@@ -62,10 +58,6 @@ def create(
     operator_threshold: Annotated[int, typer.Option(help="How many operators must sign the next roster.")] = 1,
     operators_out: Annotated[
         Path | None, typer.Option(help="Also write operators.json. Nodes and clients need it to verify rosters.")
-    ] = None,
-    oldest_release: Annotated[
-        str | None,
-        typer.Option(metavar="RELEASE", help="The minimum cluster version: 0.4, or 0.3 or 0.1 if mixed."),
     ] = None,
     committee: Annotated[str, typer.Option(help="The committee's name.")] = "main",
     days: Annotated[float, expires_option("roster", 365)] = 365,
@@ -96,11 +88,10 @@ def create(
         coordinator_tls=[
             read_bytes(path, "coordinator's certificate").decode("ascii", "replace") for path in coordinator_cert
         ],
-        log_key=read_bytes(log_key, "ledger's keys").decode("utf-8", "replace").strip() if log_key is not None else "",
+        log_key=read_bytes(log_key, "ledger's keys").decode("utf-8", "replace").strip(),
         log_url=log_url,
         witnesses=[parse_witness(each) for each in witness or ()],
         witnesses_needed=witnesses_needed,
-        oldest_release=oldest_release,
     )
     write_new(out, made.envelope, private=False)
     if operators_out is not None:
@@ -180,32 +171,6 @@ def warn_of_lost_holders(before: Roster, after: Roster) -> None:
         )
 
 
-def warn_of_older_nodes(before: Roster, after: Roster, profile: Path | None) -> None:
-    """If ``after`` raises the minimum cluster version, names the nodes that it would lock out.
-
-    This is only a warning. The coordinator reports the versions, and must not be able to prevent the change.
-    """
-    from keyquorum.admin.rosters.minimum_version import older_nodes
-    from keyquorum.sync import connect
-
-    release = after.oldest_release
-    if release == before.oldest_release:
-        return
-    output.note(f"WARNING: nodes and clients older than {release} cannot read this roster. This cannot be undone.")
-    if profile is None:
-        output.note("Without a profile, the nodes' versions are not checked. See `keyquorum status`.")
-        return
-    try:
-        with connect(profile) as client:
-            status = client.status(patient=False)
-    except KeyquorumError as error:
-        output.note(f"WARNING: the nodes' versions are not checked: {error.message}")
-        return
-    versions = {"the coordinator": status.version} | {each.custodian: each.version for each in status.custodians}
-    if older := older_nodes(versions, release):
-        output.note(f"WARNING: upgrade these first: {', '.join(older)}")
-
-
 def further_operators(known: dict[str, PublicIdentity], files: Iterable[Path]) -> dict[str, PublicIdentity]:
     """Adds operators from public key files to ``known``. Raises ``ROLE`` for a file that is not another operator's."""
     from keyquorum.cluster.files.keyfiles import read_public_keys
@@ -280,7 +245,7 @@ def show_roster(roster: Roster, signed: list[str] | None, as_json: bool, before:
             ("cluster", f"{roster.cluster}, committee {roster.committee}, version {roster.version}"),
             ("valid", f"{output.when(roster.issued_at)} to {output.when(roster.expires_at)}"),
             ("sha256", roster.digest),
-            ("minimum cluster version", roster.oldest_release or "any"),
+            ("minimum cluster version", roster.oldest_release or "none"),
             ("signed by", ", ".join(signed) if signed else "NOT VERIFIED"),
             ("next roster needs", f"{roster.operator_threshold} of {', '.join(o.name for o in roster.operators)}"),
             ("quorum", quorum.words()),
