@@ -99,8 +99,6 @@ class RevocationsInForce:
         self._on_leaf = on_leaf
         self._kept = self._offered = _Search(NOTHING)
         self._waking = asyncio.Event()
-        self.problems: dict[str, str] = {}
-        """For each custodian that did not take the current document: the reason."""
 
     # -- the document -------------------------------------------------------------------------------------------------
 
@@ -362,11 +360,7 @@ class RevocationsInForce:
     async def relay_once(self) -> None:
         """Enter the document in the ledger. Raises ``STORAGE``, and the errors of :meth:`ChangeRecorder.enter`."""
         row = await self._database.read(_version)
-        if row is not None:
-            await self._pass_on(*row)
-
-    async def _pass_on(self, version: int, digest: str) -> None:
-        if digest == self._entered:
+        if row is None or row[1] == self._entered:
             return
         envelope, present = await self._database.read(lambda session: (_envelope(session), self.current(session)))
         if peek_type(envelope, "revocations", MAX_RELAYED) == CHANGE_TYPE:

@@ -30,10 +30,7 @@ class Acting:
     """The guard's hook."""
 
     def __init__(
-        self,
-        name_holders: NameHolders,
-        delegates: DelegateAccess,
-        admit: Callable[[str], Awaitable[None]] | None = None,
+        self, name_holders: NameHolders, delegates: DelegateAccess, admit: Callable[[str], Awaitable[None]]
     ) -> None:
         """``admit`` gets each method first, and raises while the database would answer it wrongly."""
         self._admit = admit
@@ -48,8 +45,7 @@ class Acting:
 
         Raises :class:`RefusedError` (``UNKNOWN_OWNER``), and ``NO_QUORUM``.
         """
-        if self._admit is not None:
-            await self._admit(method)
+        await self._admit(method)
         if peer.role not in ("owner", WORKLOAD) or method.startswith(_OWN_BUSINESS[0]):
             return peer
         if peer.role == WORKLOAD:

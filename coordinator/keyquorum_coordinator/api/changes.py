@@ -75,7 +75,6 @@ class ChangesService(rpc.ChangesServicer):
         self._clock = clock
 
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
-        self._changes.require_committing_ledger()
         peer, question = peer_of(context), _question_of(peer_of(context), request.question)
         # A question about an unknown owner takes long, and releases would wait behind it.
         if question.owner not in ("", peer.name):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from keyquorum_coordinator.admin.ceremonies.driver import CeremonyProgress
 from keyquorum_coordinator.admin.ceremonies.manager import KeyEpoch, StoredCeremony
@@ -171,20 +171,11 @@ def _why(error: KeyquorumError) -> str:
     return f"{error.reason}: {error.message}" + (f": {error.actual}" if error.actual else "")
 
 
-def revocations_message(
-    document: bytes, fanout: Fanout, problems: Mapping[str, str], changed: Iterable[StoredJob] = ()
-) -> pb.RevocationsState:
-    """``problems`` is keyed by custodian. ``changed``: jobs that the new document ended or took from their worker."""
+def revocations_message(document: bytes, fanout: Fanout) -> pb.RevocationsState:
     return pb.RevocationsState(
         document=document,
         custodians=[
-            pb.CustodianRevocations(
-                custodian=link.id,
-                version=link.revocations[0],
-                digest=link.revocations[1],
-                problem=problems.get(link.id, ""),
-            )
+            pb.CustodianRevocations(custodian=link.id, version=link.revocations[0], digest=link.revocations[1])
             for link in fanout.links.values()
         ],
-        jobs=[job.job_id for job in changed],
     )

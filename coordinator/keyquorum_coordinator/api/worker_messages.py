@@ -76,7 +76,7 @@ def _word(text: str) -> str:
 
 
 def _number(text: str) -> int | None:
-    """None if the worker does not say it, as those of older releases."""
+    """None if the worker does not say it."""
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 16 else None
 
 

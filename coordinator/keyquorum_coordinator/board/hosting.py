@@ -108,14 +108,14 @@ class _Delivery:
                 if await self._learn_missed(server):
                     continue
             # A change would wait until the ledger opens, which can need the next roster's restored custodians.
-            if server.fanout.roster.cluster_id and server.confirmation.problem is not None:
+            if server.confirmation.problem is not None:
                 await self._step()
                 continue
             register = self._board.register
             # The ledger takes a change only after its predecessor, and after the roster whose operators signed it.
             in_step = register.roster is not None and register.roster.version == self._served
             head = register.chain[-1]
-            if in_step and head.roster.cluster_id and head.envelope not in done:
+            if in_step and head.envelope not in done:
                 with self._reported("roster in the ledger"):
                     # roster.json lacks the signatures of operators who have left.
                     if head.envelope != head.verified([head.roster]).envelope:

@@ -176,8 +176,7 @@ def install(
 
 
 def _show(found: dict[str, Any]) -> None:
-    if found["state"]:  # a coordinator of release 0.4 reports none
-        echo(printable(f"{found['state']}: {found['cause'] or 'everything can be released'}").replace("\n", " "))
+    echo(printable(f"{found['state']}: {found['cause'] or 'everything can be released'}").replace("\n", " "))
     echo(f"coordinator {found['name']} of {found['cluster']} at {found['address']}, version {found['version']}")
     for finding in found["findings"]:
         mark = "!" if finding["severity"] == "critical" else "·"

@@ -1,6 +1,6 @@
 """Asks custodians what their policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md).
 
-A custodian that is away, or of an earlier release, counts as one that would agree. So nothing is refused here that a
+An unreachable custodian counts as one that would agree. So nothing is refused here that a
 quorum could still release.
 """
 

@@ -29,7 +29,7 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
-from keyquorum_runtime.blocks.layout import SAME_HOST, BlockLayout
+from keyquorum_runtime.blocks.layout import BlockLayout
 from keyquorum_runtime.rpc.guard import peer_of
 
 _WRITES: Final = 8  # blocks of one owner that are in memory at the same time
@@ -155,8 +155,6 @@ class DataStoreService(rpc.DataStoreServicer):
                 return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
         named = [(each.index, each.digest) for each in (block, *request.also)]
         url, *others = await blocks.urls(named, write=request.write)
-        if not (request.sends_check or _known_to_all(url)):
-            return pb.LocateBlockResponse()
         return pb.LocateBlockResponse(url=url, also=others)
 
     async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
@@ -252,8 +250,3 @@ class DataStoreService(rpc.DataStoreServicer):
         if block.data_set not in facts_of(job).manifest.options.data_sets:
             raise RefusedError(Reason.WRONG_JOB, "the job does not use this data set", actual=block.data_set[:64])
         return await self._blocks(None, block.data_set, context)
-
-
-def _known_to_all(url: str) -> bool:
-    """Whether a caller of release 0.2 can use this URL."""
-    return "#" not in url and not url.startswith(SAME_HOST)

@@ -29,7 +29,9 @@ class DataSetRow(Base):
 
 
 class NoticeRow(Base):
-    """A data notice that a custodian has accepted. It is kept for the others until its epoch is destroyed."""
+    """A data notice from before the migration. Nothing adds rows, and an epoch's destruction deletes them.
+
+    The table stays, because a coordinator of release 0.5 on the same database deletes from it too."""
 
     __tablename__ = "data_notices"
     __table_args__ = (Index("ix_data_notices_epoch", "key_id", "epoch", "owner"),)
@@ -42,8 +44,7 @@ class NoticeRow(Base):
 
 
 class NoticeCursorRow(Base):
-    """A custodian has got all notices up to ``number``. One that was restored or replaced has a new fingerprint, so it
-    gets all of them again."""
+    """How many of those notices a custodian had received before the migration."""
 
     __tablename__ = "data_notice_cursors"
 

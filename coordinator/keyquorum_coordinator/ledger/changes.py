@@ -71,9 +71,6 @@ class ChangeRecorder:
         self._rosters_valid = False
         self._checking_rosters = asyncio.Lock()
 
-    def require_committing_ledger(self) -> None:
-        """Raises :class:`RefusedError` (``ROSTER``) if the ledger has no changes (``legacy.ledger``)."""
-
     async def later_rosters(self, version: int) -> dict[str, bytes]:
         """See :meth:`ChangeContents.rosters`."""
         return await self.contents.rosters(version)
@@ -81,7 +78,6 @@ class ChangeRecorder:
     async def append(self, content: bytes, *, stored: bool = False) -> None:
         """Store a change, unless the caller has just ``stored`` it. Append its leaf, unless the ledger has it. Raises
         as :meth:`ChangeContents.keep` and :meth:`Sequencer.append`."""
-        self.require_committing_ledger()
         if not stored:
             await self.contents.keep(content)
         now, known = int(self._clock()), stored and len(content) <= _SMALL  # it was read a moment ago
@@ -105,7 +101,6 @@ class ChangeRecorder:
         return True
 
     async def _append_after_rosters(self, content: bytes, *, stored: bool = False) -> None:
-        self.require_committing_ledger()
         await self.rosters_entered.wait()  # before its roster, a change would stay void
         await self.append(content, stored=stored)
 
@@ -114,7 +109,6 @@ class ChangeRecorder:
         only ``restricts``, also wait until they know that it is decided, if it can be.
 
         Raises :class:`UnavailableError` (``LEDGER_UNWITNESSED``) while the change must wait for the roster."""
-        self.require_committing_ledger()
         await self.rosters_entered.wait()
         if not await self.has_roster() and await self._must_follow_roster(content):
             raise UnavailableError(
@@ -188,7 +182,6 @@ class ChangeRecorder:
         ``handles`` are the subjects of an outlook.
         With ``quorum_only``, only the fastest quorum is asked, and a slow one is not waited for. ``early`` has the
         statements that are here already."""
-        self.require_committing_ledger()
         answer, message = pb.StateResponse(), question_message(question)
         message.handles = handles
 

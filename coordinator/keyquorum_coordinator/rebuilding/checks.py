@@ -108,7 +108,7 @@ class RecordChecks:
 def check_signatures(thing: Thing, record: StoreRecord, roster: Roster) -> list[DataSetHeader]:
     """The checks that need neither the ledger nor other records. Returns the record's headers of data sets."""
     # A pilot cluster can have the same name, the same owners and the same bucket.
-    if record.cluster_id not in ("", roster.cluster_id) and roster.cluster_id:
+    if record.cluster_id not in ("", roster.cluster_id):
         raise RefusedError(Reason.ROSTER, "the record is from another cluster", actual=record.cluster_id[:64])
     durable_objects.check_rows(thing, record.tables)
     if not record.tables:  # a deletion needs no proof, because the store can delete the ciphertext itself

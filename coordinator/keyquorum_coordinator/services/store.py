@@ -1,4 +1,4 @@
-"""Stored services. Each function is one transaction. Release 0.2 had the functions of ``places`` here."""
+"""Stored services. Each function is one transaction."""
 
 from __future__ import annotations
 

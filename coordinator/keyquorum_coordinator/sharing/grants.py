@@ -101,20 +101,6 @@ class Grants:
         header = await self._database.read(lambda session: session.scalar(query))
         return None if header is None else DataSetHeader.open(header).description.owner_identity
 
-    async def revoke(self, caller: str, grant_id: str) -> None:
-        """Stop using a grant of the caller. Raises ``NOT_FOUND``."""
-
-        def mark(session: Session) -> None:
-            row = session.get(GrantRow, grant_id)
-            if row is None or row.owner != caller:
-                raise StateError(
-                    Reason.NOT_FOUND, "you have made no such grant", next_step="See `keyquorum grant list`."
-                )
-            row.revoked = True
-            durable_objects.changed(session, durable_objects.GRANT, grant_id)
-
-        await self._database.write(mark)
-
     async def page(self, caller: str, after: str) -> list[tuple[bytes, str, str, bool]]:
         """The next grants from or to the caller, by id: envelope, owner, the data's name, whether it is revoked."""
         query = (

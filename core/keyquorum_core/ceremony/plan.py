@@ -202,16 +202,13 @@ class OrderedPlan:
     signers: tuple[str, ...]
 
 
-def open_plan(
-    envelope: bytes, operators: Mapping[str, PublicIdentity], threshold: int, *, by_ledger: bool = False
-) -> OrderedPlan:
+def open_plan(envelope: bytes, operators: Mapping[str, PublicIdentity], threshold: int) -> OrderedPlan:
     """Verifies the signatures on a plan.
 
-    *destroy* and *replace* need ``threshold`` operators of the roster, other kinds one operator. ``by_ledger``
-    says that the ledger decides on rosters. Then one operator is enough for *replace*, because seeds go only to the
-    keys in a decided roster, which the threshold has signed. A plan ordered by policy has no signature, and callers
-    must use :func:`check_order`. Raises :class:`MalformedError` and :class:`RefusedError` (``SIGNATURE…``,
-    ``QUORUM_RULE``).
+    *destroy* needs ``threshold`` operators of the roster, other kinds one operator. That is enough for *replace*,
+    because seeds go only to the keys in a committed roster, which the threshold has signed. A plan ordered by policy
+    has no signature, and callers must use :func:`check_order`. Raises :class:`MalformedError` and
+    :class:`RefusedError` (``SIGNATURE…``, ``QUORUM_RULE``).
     """
     plan = CeremonyPlan.parse(peek_payload(envelope, PLAN_TYPE, "ceremony plan"))
     if plan.ordered_by is OrderedBy.POLICY:
@@ -225,9 +222,7 @@ def open_plan(
                 actual="signatures, or another form of the plan",
             )
         return OrderedPlan(plan, payload, ())
-    needed = (
-        threshold if plan.kind is CeremonyKind.DESTROY or (plan.kind is CeremonyKind.REPLACE and not by_ledger) else 1
-    )
+    needed = threshold if plan.kind is CeremonyKind.DESTROY else 1
     payload, signers = open_multi(envelope, PLAN_TYPE, operators, needed, "ceremony plan")
     return OrderedPlan(plan, payload, signers)
 

@@ -36,7 +36,6 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.trust.bulletins import bases_name
-from keyquorum_custodian.trust.holders import RESTORED
 from keyquorum_runtime.disk.files import read_bytes
 
 CONFIGURATION: Final = "configuration"
@@ -105,7 +104,7 @@ class Snapshot:
         sizes = {each.text("log"): each.number("size") for each in self._small if each.kind == "checkpoint"}
         self.ledger_size = sizes.get(log, 0)
         self.history: History | None = None
-        if whole and self.roster.cluster_id:  # release 0.2 would refuse these records
+        if whole and self.roster.cluster_id:  # before the migration, the ledger has no changes
             self.history = History(
                 LedgerChanges(keystore, log, self.roster.cluster_id), config.directory, self.ledger_size
             )
@@ -266,7 +265,7 @@ def _rosters(keystore: Keystore) -> Iterator[BackupBodyRecord]:
 def _small_records(keystore: Keystore, config: CustodianConfig, roster: Roster) -> Iterator[BackupBodyRecord]:
     yield from _rosters(keystore)
     yield from _roster_files(keystore, config)
-    yield from _files(config, roster)
+    yield from _files(config)
     yield from _bases(keystore)
     # A restored custodian takes each log in its backup as accepted. A refused one would hide what it has left out.
     for log, size, root, note, accepted_at in keystore.select(
@@ -323,7 +322,7 @@ def _roster_files(keystore: Keystore, config: CustodianConfig) -> Iterator[Backu
         yield BackupBodyRecord("roster-file", {"version": version}, found[version])
 
 
-def _files(config: CustodianConfig, roster: Roster) -> Iterator[BackupBodyRecord]:
+def _files(config: CustodianConfig) -> Iterator[BackupBodyRecord]:
     files = {
         CONFIGURATION: config.path(CONFIG_NAME),
         OPERATORS: config.path(config.operators),
@@ -333,10 +332,8 @@ def _files(config: CustodianConfig, roster: Roster) -> Iterator[BackupBodyRecord
         files |= {f"{OWNER}{path.stem}": path for path in sorted(config.path(config.owners).glob("*.json"))}
     with contextlib.suppress(OSError):
         files |= {f"{REQUEST}{path.name}": path for path in sorted((config.directory / REQUESTS).glob("[!.]*"))}
-    if not roster.cluster_id:  # release 0.2 would refuse these marks, and the next restore makes them again
-        files = {name: path for name, path in files.items() if not (name.startswith(REQUEST) and RESTORED in name)}
-    # The coordinator could withhold the vendors' revocations after a restore. Release 0.2 would refuse this file.
-    if roster.cluster_id and config.collateral.exists():
+    # The coordinator could withhold the vendors' revocations after a restore.
+    if config.collateral.exists():
         files[COLLATERAL] = config.collateral
     for name, path in files.items():
         yield BackupBodyRecord("file", {"name": name}, read_bytes(path, f"the custodian's {name}", _MAX_FILE))

@@ -113,7 +113,7 @@ class CeremonyContext(CeremonyFacts):
 
     def open_plan(self, envelope: bytes) -> OrderedPlan:
         """The plan, if enough operators of the roster have signed it."""
-        return open_plan(envelope, self.roster.operator_identities(), self.roster.operator_threshold, by_ledger=True)
+        return open_plan(envelope, self.roster.operator_identities(), self.roster.operator_threshold)
 
     def is_bound(self, kind: CeremonyKind) -> bool:
         """Whether the new seeds depend on the headers. The plan names the roster, so all participants agree on this."""

@@ -46,7 +46,6 @@ def join(
         Literal["passphrase", "pkcs11", "pkcs11-seeds"],
         typer.Option(
             "--lock",
-            "--sealing",
             help="How a new keystore is unlocked. With a hardware module, the passphrase is its PIN.",
         ),
     ] = "passphrase",

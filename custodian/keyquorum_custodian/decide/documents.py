@@ -29,7 +29,7 @@ class DocumentSource(Enum):
     """The party that vouches for a document, in addition to its signers."""
 
     PIN = auto()
-    """This custodian's admin. In a cluster without a minimum cluster version, every document is a pin."""
+    """This custodian's admin."""
     LEDGER = auto()
     """The ledger, in which it is a valid change."""
 
@@ -267,7 +267,7 @@ class Versions:
 
     def _check_origin(self, bulletin: Bulletin, source: DocumentSource, cluster_id: str) -> None:
         """Check that a new version was signed for this cluster, by operators who knew what it replaces."""
-        # Programs of release 0.2 write no id. Only this custodian's admin can vouch that such a file is ours.
+        # Documents from before the migration have no id. Only this custodian's admin can vouch that they are ours.
         if source is DocumentSource.PIN and not bulletin.cluster_id:
             return
         check_cluster_id(bulletin, cluster_id)

@@ -42,7 +42,7 @@ class ChangeLog(Protocol):
     """The changes that this custodian has read. Sizes count ledger entries. ``tag`` is :attr:`Topic.tag`."""
 
     cluster_id: str
-    """The cluster's id. It is empty in a cluster without a minimum cluster version, whose ledger has no changes."""
+    """The cluster's id."""
     roster: Roster | None
     """The newest roster in the ledger."""
     history: str

@@ -102,10 +102,6 @@ class EntryReader:
             self._replaced_at = known, found
         return self._replaced_at[1]
 
-    @staticmethod
-    def require_committing_ledger() -> None:
-        """Raises ``ROSTER`` if the ledger has no changes to make a statement about (``legacy.ledger``)."""
-
     def apply_pending(self) -> None:
         """Call the listeners, unless all have applied what was read. Raises their errors."""
         if not self._told:
@@ -126,7 +122,7 @@ class EntryReader:
                 "this custodian has not read the whole ledger yet",
                 expected=f"{self._witness.size} entries",
                 actual=f"{self.read} entries",
-                next_step="Try again. If this repeats, the coordinator is of an older release or lacks a change.",
+                next_step="Try again. If this repeats, the coordinator lacks a change.",
             )
         # A new log could leave out what the old one had.
         if self.transitions is not None:

@@ -133,14 +133,11 @@ class Vouchers:
         for name in self._until.keys() & cosigned.keys():
             self._heard[name] = max(self._heard.get(name, 0), min(cosigned[name], complete))
             self._until[name] = max(self._until[name], self._heard[name])
-            if self._counts_for_size(now - cosigned[name]):
+            # A custodian whose disk was reset since then may have cosigned another history too.
+            if now - cosigned[name] <= self._max_age:
                 self._sizes[name] = max(self._sizes.get(name, 0), size)
         if any(self._until[name] - self._kept[name] >= self._step for name in self._until):
             self._keep()
-
-    def _counts_for_size(self, age: int) -> bool:
-        # A custodian whose disk was reset since then may have cosigned another history too.
-        return age <= self._max_age
 
     def _went_on(self, size: int) -> int:
         """When the tree first had more than ``size`` leaves; 0 if this is not known any more."""
@@ -186,8 +183,7 @@ class Vouchers:
             expected=f"cosignatures of the last {duration(self._max_age)} by {self._trust.deciders()}",
             actual=f"nothing newer from {', '.join(late)}" if late else "a time in the future; check the clock",
             next_step="Start the missing custodians or witnesses again, or ask the operators to replace them in the"
-            " roster. If they are running, the coordinator shows them another history, or it is too old to pass on all"
-            " cosignatures.",
+            " roster. If they are running, the coordinator shows them another history.",
         )
 
 

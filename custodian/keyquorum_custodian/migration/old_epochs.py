@@ -86,7 +86,7 @@ class OlderEpochs:
 
     def require_confirmed(self, epoch: EpochWithSeeds) -> None:
         """Raises ``NO_QUORUM`` for an epoch from before the ledger's say, unless it was imported as the newest."""
-        if not self._sources.log.cluster_id or self._is_entered(epoch.key_id, epoch.epoch, decided=True):
+        if self._is_entered(epoch.key_id, epoch.epoch, decided=True):
             return
         topic = old_key(epoch.key_id)
         imported = set(map(topic.read, self._newest(topic)))

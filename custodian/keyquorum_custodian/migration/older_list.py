@@ -40,7 +40,7 @@ class OlderList:
         # A backup's list may be old, and testimonies do not show that if their honest authors are new.
         self._has_list = bulletins.is_own if restore.mark is None else bulletins.is_by_hand
         # The coordinator could delay the testimonies until the upgrade.
-        if served_before and changes.cluster_id and (restore.restored or restore.unheard):
+        if served_before and (restore.restored or restore.unheard):
             self._note(_RESTORED)
         self._known = self._is_noted(_KNOWN) or (served_before and not self._is_noted(_RESTORED))
         self._settled = self._known

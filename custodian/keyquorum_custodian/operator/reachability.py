@@ -11,7 +11,7 @@ _SILENT_SECONDS: Final = 30  # coordinators call every 10 s
 
 
 def reach_of(found: StatusResponse) -> dict[str, Any] | None:
-    """None for a running custodian of an earlier release."""
+    """None if the status has no such part."""
     if not found.HasField("reach"):
         return None
     reach = found.reach

@@ -182,10 +182,8 @@ class _Sealed(rpc.CustodianServicer):
     async def Describe(self, request: pb.DescribeRequest, context: _Context) -> pb.DescribeResponse:
         return _describe(self._node)
 
-    async def Revoke(self, request: object, context: _Context) -> NoReturn:
+    async def Endorse(self, request: object, context: _Context) -> NoReturn:
         _refuse()
-
-    Endorse = RevokeGrant = Revoke
 
 
 class _Refusing(

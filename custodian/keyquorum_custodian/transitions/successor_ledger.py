@@ -82,13 +82,10 @@ class SuccessorLedger:
         self._retained = RetainedChanges(keystore, changes, self.earlier)
         self.accepted = number(own_rank) > number(earlier_rank)
         self._was_left = 0 < number(own_rank) < number(earlier_rank)
-        if not self.accepted and not self._must_compare():
+        if not self.accepted and self.earlier is None:
             with keystore.transaction():
                 keystore.change(_ACCEPT, changes.log)
             self.accepted = True
-
-    def _must_compare(self) -> bool:
-        return self.earlier is not None
 
     def earlier_roster(self) -> InForce | None:
         """Return the last roster that was committed before this log. A log in between may have committed none."""

@@ -69,8 +69,7 @@ class DeliveredCollateral:
         except KeyquorumError as error:
             if error.reason in (Reason.UNAVAILABLE, Reason.STORAGE):  # the worker's other calls report this
                 return
-            if error.reason not in (Reason.UNSUPPORTED, Reason.ROLE):  # the answers of an older coordinator
-                logger().warning("no new collateral", **error.as_dict())
+            logger().warning("no new collateral", **error.as_dict())
         self._asked = time.monotonic()
 
     async def _exchange(self, link: CoordinatorLink) -> bytes:

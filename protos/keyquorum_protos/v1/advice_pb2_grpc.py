@@ -28,7 +28,7 @@ if _version_not_supported:
 
 class PolicyAdviceStub:
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
-    are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
+    are not signed, and never permit anything. Caller role:
     coordinator.
     """
 
@@ -62,7 +62,7 @@ class PolicyAdviceStub:
 
 class PolicyAdviceServicer:
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
-    are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
+    are not signed, and never permit anything. Caller role:
     coordinator.
     """
 
@@ -126,7 +126,7 @@ def add_PolicyAdviceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class PolicyAdvice:
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
-    are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
+    are not signed, and never permit anything. Caller role:
     coordinator.
     """
 

@@ -29,7 +29,7 @@ GRPC_VERSION: str
 
 class PolicyAdviceStub:
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
-    are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
+    are not signed, and never permit anything. Caller role:
     coordinator.
     """
 
@@ -48,7 +48,7 @@ class PolicyAdviceStub:
 @_typing.type_check_only
 class PolicyAdviceAsyncStub(PolicyAdviceStub):
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
-    are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
+    are not signed, and never permit anything. Caller role:
     coordinator.
     """
 
@@ -63,7 +63,7 @@ class PolicyAdviceAsyncStub(PolicyAdviceStub):
 
 class PolicyAdviceServicer(metaclass=_abc_1.ABCMeta):
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
-    are not signed, and never permit anything. Custodians of earlier releases do not have this service. Caller role:
+    are not signed, and never permit anything. Caller role:
     coordinator.
     """
 

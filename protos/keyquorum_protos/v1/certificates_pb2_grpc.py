@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class CertificatesStub:
-    """Renews TLS certificates. Coordinators of earlier releases do not have this service.
+    """Renews TLS certificates.
     """
 
     def __init__(self, channel):
@@ -48,7 +48,7 @@ class CertificatesStub:
 
 
 class CertificatesServicer:
-    """Renews TLS certificates. Coordinators of earlier releases do not have this service.
+    """Renews TLS certificates.
     """
 
     def Renew(self, request, context):
@@ -89,7 +89,7 @@ def add_CertificatesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Certificates:
-    """Renews TLS certificates. Coordinators of earlier releases do not have this service.
+    """Renews TLS certificates.
     """
 
     @staticmethod

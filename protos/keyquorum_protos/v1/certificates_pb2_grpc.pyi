@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class CertificatesStub:
-    """Renews TLS certificates. Coordinators of earlier releases do not have this service."""
+    """Renews TLS certificates."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -44,7 +44,7 @@ class CertificatesStub:
 
 @_typing.type_check_only
 class CertificatesAsyncStub(CertificatesStub):
-    """Renews TLS certificates. Coordinators of earlier releases do not have this service."""
+    """Renews TLS certificates."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Renew: _aio.UnaryUnaryMultiCallable[_certificates_pb2.RenewCertificateRequest, _certificates_pb2.RenewCertificateResponse]  # type: ignore[assignment]
@@ -57,7 +57,7 @@ class CertificatesAsyncStub(CertificatesStub):
     """
 
 class CertificatesServicer(metaclass=_abc_1.ABCMeta):
-    """Renews TLS certificates. Coordinators of earlier releases do not have this service."""
+    """Renews TLS certificates."""
 
     @_abc_1.abstractmethod
     def Renew(

@@ -91,14 +91,14 @@ class DescribeClusterResponse(_message.Message):
     channels_port: _builtins.int
     """The port of `channels_listen`, or 0 if there is none. Absent if the coordinator has no channels at all."""
     state: _builtins.str
-    """If findings were requested: healthy, degraded or failing. Empty in earlier releases."""
+    """If findings were requested: healthy, degraded or failing."""
     cause: _builtins.str
     """Why it is not healthy."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianHealth]: ...
     @_builtins.property
     def ledger(self) -> Global___LedgerStatus:
-        """The coordinator's own ledger. Absent in earlier releases."""
+        """The coordinator's own ledger."""
 
     @_builtins.property
     def collateral_warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -106,7 +106,7 @@ class DescribeClusterResponse(_message.Message):
 
     @_builtins.property
     def quota(self) -> Global___QuotaUse:
-        """For an owner: its quota. Absent in earlier releases, and while too few custodians have reported theirs."""
+        """For an owner: its quota. Absent while too few custodians have reported theirs."""
 
     @_builtins.property
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterFinding]:
@@ -355,7 +355,7 @@ class ClusterStatusResponse(_message.Message):
     unconfirmed_jobs: _builtins.int
     """The number of jobs that have not ended and whose owners report that the key could not be confirmed."""
     keys_digest: _builtins.str
-    """Changes whenever the epochs or the keys in a custodian's description do. Empty in earlier releases."""
+    """Changes whenever the epochs or the keys in a custodian's description do."""
     store_unreadable: _builtins.bool
     """Whether the problem of the `artifact store` also stops reads."""
     workers_obstacle: _builtins.str
@@ -363,7 +363,7 @@ class ClusterStatusResponse(_message.Message):
     refuses_jobs: _builtins.str
     """Why its policy admits no job and no key request. Empty if it could."""
     backup_at: _builtins.int
-    """When the coordinator's last backup was made, in Unix seconds. 0 for never. Absent in earlier releases."""
+    """When the coordinator's last backup was made, in Unix seconds. 0 for never."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianStatus]: ...
     @_builtins.property
@@ -392,7 +392,7 @@ class ClusterStatusResponse(_message.Message):
 
     @_builtins.property
     def crashing_tasks(self) -> _containers.RepeatedCompositeFieldContainer[_custodian_pb2.CrashingTask]:
-        """The coordinator's background tasks that keep crashing. Empty in earlier releases."""
+        """The coordinator's background tasks that keep crashing."""
 
     @_builtins.property
     def workers(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkerStatus]:
@@ -417,7 +417,7 @@ class ClusterStatusResponse(_message.Message):
     @_builtins.property
     def refuses_classifications(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """For each classification that its policy names: why it admits no job with it, or an empty text. `*` stands for all
-        others. Without `*`, it admits no others. Empty in earlier releases.
+        others. Without `*`, it admits no others.
         """
 
     @_builtins.property
@@ -650,7 +650,7 @@ class LedgerStatus(_message.Message):
     """Size of the newest checkpoint that a quorum has cosigned. 0 before the first one."""
     state: _builtins.str
     """Whether this coordinator has the newest ledger: current, asking, behind or forked (docs/guides/coordinator/ledger.md). It only writes
-    if it is current. Empty in earlier releases.
+    if it is current.
     """
     problem: _builtins.str
     """Why the coordinator does not write, and what to do. Empty if it is current."""
@@ -712,26 +712,6 @@ class WitnessStatus(_message.Message):
 Global___WitnessStatus: _TypeAlias = WitnessStatus  # noqa: Y015
 
 @_typing.final
-class AcceptRevocationsRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    DOCUMENT_FIELD_NUMBER: _builtins.int
-    document: _builtins.bytes
-    """DSSE envelope of the revocations (docs/spec/revocations.md)."""
-    def __init__(
-        self,
-        *,
-        document: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___AcceptRevocationsRequest: _TypeAlias = AcceptRevocationsRequest  # noqa: Y015
-
-@_typing.final
 class GetRevocationsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -752,27 +732,21 @@ class RevocationsState(_message.Message):
 
     DOCUMENT_FIELD_NUMBER: _builtins.int
     CUSTODIANS_FIELD_NUMBER: _builtins.int
-    JOBS_FIELD_NUMBER: _builtins.int
     document: _builtins.bytes
     """DSSE envelope of the last accepted version. Empty before the first one."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianRevocations]:
         """The versions that the custodians report."""
 
-    @_builtins.property
-    def jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only for Accept: the jobs that this version ended, or whose worker it revoked."""
-
     def __init__(
         self,
         *,
         document: _builtins.bytes = ...,
         custodians: _abc.Iterable[Global___CustodianRevocations] | None = ...,
-        jobs: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodians", b"custodians", "document", b"document", "jobs", b"jobs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodians", b"custodians", "document", b"document"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -785,23 +759,19 @@ class CustodianRevocations(_message.Message):
     CUSTODIAN_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
-    PROBLEM_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     version: _builtins.int
     digest: _builtins.str
-    problem: _builtins.str
-    """Why the custodian did not accept the current version. Empty if it did."""
     def __init__(
         self,
         *,
         custodian: _builtins.str = ...,
         version: _builtins.int = ...,
         digest: _builtins.str = ...,
-        problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodian", b"custodian", "digest", b"digest", "problem", b"problem", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodian", b"custodian", "digest", b"digest", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -833,7 +803,7 @@ class CustodianHealth(_message.Message):
     clock_skew_ms: _builtins.int
     @_builtins.property
     def regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The regions in the custodian's inventory. Empty in earlier releases."""
+        """The regions in the custodian's inventory."""
 
     @_builtins.property
     def reads_file_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1890,9 +1860,8 @@ class ListJobsResponse(_message.Message):
     MORE_FIELD_NUMBER: _builtins.int
     IDEMPOTENCY_TAG_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
-    """Absent in earlier releases, which ignore `after`."""
     idempotency_tag: _builtins.bytes
-    """As in the request. Empty in earlier releases, which ignore it."""
+    """As in the request."""
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]: ...
     def __init__(

@@ -668,7 +668,7 @@ class Keys:
 
 
 class RevocationsStub:
-    """The operators' revocations. Caller role: operator.
+    """The operators' revocations, which they change with Changes.Enter. Caller role: operator.
     """
 
     def __init__(self, channel):
@@ -677,11 +677,6 @@ class RevocationsStub:
         Args:
             channel: A grpc.Channel.
         """
-        self.Accept = channel.unary_unary(
-                '/keyquorum.v1.Revocations/Accept',
-                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AcceptRevocationsRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.RevocationsState.FromString,
-                _registered_method=True)
         self.Get = channel.unary_unary(
                 '/keyquorum.v1.Revocations/Get',
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetRevocationsRequest.SerializeToString,
@@ -695,16 +690,8 @@ class RevocationsStub:
 
 
 class RevocationsServicer:
-    """The operators' revocations. Caller role: operator.
+    """The operators' revocations, which they change with Changes.Enter. Caller role: operator.
     """
-
-    def Accept(self, request, context):
-        """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-        Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
 
     def Get(self, request, context):
         """Missing associated documentation comment in .proto file."""
@@ -722,11 +709,6 @@ class RevocationsServicer:
 
 def add_RevocationsServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'Accept': grpc.unary_unary_rpc_method_handler(
-                    servicer.Accept,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AcceptRevocationsRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.RevocationsState.SerializeToString,
-            ),
             'Get': grpc.unary_unary_rpc_method_handler(
                     servicer.Get,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetRevocationsRequest.FromString,
@@ -746,35 +728,8 @@ def add_RevocationsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Revocations:
-    """The operators' revocations. Caller role: operator.
+    """The operators' revocations, which they change with Changes.Enter. Caller role: operator.
     """
-
-    @staticmethod
-    def Accept(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.Revocations/Accept',
-            keyquorum__protos_dot_v1_dot_coordinator__pb2.AcceptRevocationsRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_coordinator__pb2.RevocationsState.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
 
     @staticmethod
     def Get(request,

@@ -245,45 +245,27 @@ class KeysServicer(metaclass=_abc_1.ABCMeta):
 def add_KeysServicer_to_server(servicer: KeysServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class RevocationsStub:
-    """The operators' revocations. Caller role: operator."""
+    """The operators' revocations, which they change with Changes.Enter. Caller role: operator."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> RevocationsAsyncStub: ...
-    Accept: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.AcceptRevocationsRequest, _coordinator_pb2.RevocationsState]
-    """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-    Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
-    """
     Get: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetRevocationsRequest, _coordinator_pb2.RevocationsState]
     Find: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.FindSubjectRequest, _coordinator_pb2.FindSubjectResponse]
     """What the coordinator knows of a subject: jobs that wait, its own policy, and owners that are gone."""
 
 @_typing.type_check_only
 class RevocationsAsyncStub(RevocationsStub):
-    """The operators' revocations. Caller role: operator."""
+    """The operators' revocations, which they change with Changes.Enter. Caller role: operator."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
-    Accept: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.AcceptRevocationsRequest, _coordinator_pb2.RevocationsState]  # type: ignore[assignment]
-    """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-    Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
-    """
     Get: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetRevocationsRequest, _coordinator_pb2.RevocationsState]  # type: ignore[assignment]
     Find: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.FindSubjectRequest, _coordinator_pb2.FindSubjectResponse]  # type: ignore[assignment]
     """What the coordinator knows of a subject: jobs that wait, its own policy, and owners that are gone."""
 
 class RevocationsServicer(metaclass=_abc_1.ABCMeta):
-    """The operators' revocations. Caller role: operator."""
-
-    @_abc_1.abstractmethod
-    def Accept(
-        self,
-        request: _coordinator_pb2.AcceptRevocationsRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_coordinator_pb2.RevocationsState, _abc.Awaitable[_coordinator_pb2.RevocationsState]]:
-        """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-        Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
-        """
+    """The operators' revocations, which they change with Changes.Enter. Caller role: operator."""
 
     @_abc_1.abstractmethod
     def Get(

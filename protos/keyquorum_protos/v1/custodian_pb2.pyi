@@ -62,12 +62,12 @@ class ReleaseRequest(_message.Message):
     first_leaf: _builtins.bytes
     """Only for a job whose epoch is retired: its job.submitted leaf (exact bytes), the index of this leaf, and its
     inclusion proof in the tree of tree_size. They prove to a custodian that has not answered the job before that the
-    job began in time. Custodians of earlier releases ignore them.
+    job began in time.
     """
     first_leaf_index: _builtins.int
     unheard: _builtins.bool
     """The recipient has left. The custodian checks, counts and records the release as any other, but its share has no
-    ciphertext and no signature. Custodians of earlier releases ignore this.
+    ciphertext and no signature.
     """
     @_builtins.property
     def inclusion_proof(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
@@ -234,46 +234,6 @@ class EndorseResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___EndorseResponse: _TypeAlias = EndorseResponse  # noqa: Y015
-
-@_typing.final
-class RevokeGrantRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    REVOCATION_FIELD_NUMBER: _builtins.int
-    revocation: _builtins.bytes
-    """DSSE envelope, signed by the owner."""
-    def __init__(
-        self,
-        *,
-        revocation: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revocation", b"revocation"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RevokeGrantRequest: _TypeAlias = RevokeGrantRequest  # noqa: Y015
-
-@_typing.final
-class GrantReceipt(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    RECEIPT_FIELD_NUMBER: _builtins.int
-    receipt: _builtins.bytes
-    """DSSE envelope, signed by the custodian."""
-    def __init__(
-        self,
-        *,
-        receipt: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["receipt", b"receipt"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___GrantReceipt: _TypeAlias = GrantReceipt  # noqa: Y015
 
 @_typing.final
 class CheckpointUpdate(_message.Message):
@@ -509,7 +469,7 @@ class DescribeRequest(_message.Message):
     keys_digest: _builtins.str
     """The keys_digest of an earlier answer. If it has not changed, the answer leaves out the keys."""
     with_busy_owners: _builtins.bool
-    """Asks for busy_owners. A coordinator of an earlier release would pass them on to every owner, with the description."""
+    """Asks for busy_owners."""
     def __init__(
         self,
         *,
@@ -547,7 +507,6 @@ class DescribeResponse(_message.Message):
     REGIONS_FIELD_NUMBER: _builtins.int
     READS_FILE_NAMES_FIELD_NUMBER: _builtins.int
     RELEASE_GROUP_FIELD_NUMBER: _builtins.int
-    TAKES_STEPS_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
     LEDGER_DECIDED_AT_FIELD_NUMBER: _builtins.int
     MAX_DECISION_AGE_FIELD_NUMBER: _builtins.int
@@ -595,8 +554,6 @@ class DescribeResponse(_message.Message):
     """How the keystore is unsealed: passphrase, slip39, pkcs11, pkcs11-seeds."""
     release_group: _builtins.int
     """The most release requests in one message. 0 if the custodian does not support groups."""
-    takes_steps: _builtins.bool
-    """A release stream can carry the steps of ceremonies. Only release 0.3 sets this."""
     restored: _builtins.bool
     """The custodian was restored from a backup. It does not release, cosign or take part in ceremonies until its peers
     have confirmed that its state is current (restoration.proto).
@@ -614,7 +571,7 @@ class DescribeResponse(_message.Message):
     present certificate does not end soon.
     """
     keys_digest: _builtins.str
-    """Changes whenever keys does. Empty in earlier releases."""
+    """Changes whenever keys does."""
     refuses_workers: _builtins.str
     """Why it accepts no worker's evidence, in words. Empty if it could."""
     quarantines: _builtins.int
@@ -623,12 +580,12 @@ class DescribeResponse(_message.Message):
     """The last policy bundle that it accepted: its version, and the SHA-256 of its payload. 0 and empty without one."""
     policy_digest: _builtins.str
     releases_per_owner_per_hour: _builtins.int
-    """Its limit for each owner. 0 in earlier releases."""
+    """Its limit for each owner."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyEpoch]: ...
     @_builtins.property
     def regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The regions of the machines in the inventory, at most 1024. Empty in earlier releases."""
+        """The regions of the machines in the inventory, at most 1024."""
 
     @_builtins.property
     def reads_file_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -655,9 +612,7 @@ class DescribeResponse(_message.Message):
         """What ends on a date at this custodian, the earliest first. At most 256."""
 
     @_builtins.property
-    def backup(self) -> Global___NewestBackup:
-        """Absent in earlier releases."""
-
+    def backup(self) -> Global___NewestBackup: ...
     @_builtins.property
     def busy_owners(self) -> _containers.RepeatedCompositeFieldContainer[Global___BusyOwner]:
         """The releases in the last hour of the owners that have used at least half of that: the 256 with the most. Only for
@@ -666,7 +621,7 @@ class DescribeResponse(_message.Message):
 
     @_builtins.property
     def crashing_tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___CrashingTask]:
-        """Its background tasks that keep crashing. Empty in earlier releases."""
+        """Its background tasks that keep crashing."""
 
     def __init__(
         self,
@@ -690,7 +645,6 @@ class DescribeResponse(_message.Message):
         regions: _abc.Iterable[_builtins.str] | None = ...,
         reads_file_names: _abc.Iterable[_builtins.str] | None = ...,
         release_group: _builtins.int = ...,
-        takes_steps: _builtins.bool = ...,
         restored: _builtins.bool = ...,
         ledger_decided_at: _builtins.int = ...,
         max_decision_age: _builtins.int = ...,
@@ -713,7 +667,7 @@ class DescribeResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "busy_owners", b"busy_owners", "card", b"card", "cluster", b"cluster", "crashing_tasks", b"crashing_tasks", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "releases_per_owner_per_hour", b"releases_per_owner_per_hour", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "busy_owners", b"busy_owners", "card", b"card", "cluster", b"cluster", "crashing_tasks", b"crashing_tasks", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_file_names", b"reads_file_names", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "releases_per_owner_per_hour", b"releases_per_owner_per_hour", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -862,48 +816,6 @@ class LedgerVoucher(_message.Message):
 Global___LedgerVoucher: _TypeAlias = LedgerVoucher  # noqa: Y015
 
 @_typing.final
-class RevokeRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    DOCUMENT_FIELD_NUMBER: _builtins.int
-    document: _builtins.bytes
-    """DSSE envelope of the revocations (docs/spec/revocations.md)."""
-    def __init__(
-        self,
-        *,
-        document: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["document", b"document"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RevokeRequest: _TypeAlias = RevokeRequest  # noqa: Y015
-
-@_typing.final
-class RevokeResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    VERSION_FIELD_NUMBER: _builtins.int
-    DIGEST_FIELD_NUMBER: _builtins.int
-    version: _builtins.int
-    digest: _builtins.str
-    def __init__(
-        self,
-        *,
-        version: _builtins.int = ...,
-        digest: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "version", b"version"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RevokeResponse: _TypeAlias = RevokeResponse  # noqa: Y015
-
-@_typing.final
 class KeyEpoch(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -952,7 +864,6 @@ class ProposeRequest(_message.Message):
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     ROSTERS_FIELD_NUMBER: _builtins.int
     CEREMONY_KEYS_FIELD_NUMBER: _builtins.int
-    UNSIGNED_FIELD_NUMBER: _builtins.int
     plan: _builtins.bytes
     """DSSE envelope of the ceremony plan, signed by operators. It has no signatures if the key's own policy orders the
     ceremony.
@@ -960,11 +871,7 @@ class ProposeRequest(_message.Message):
     certificate: _builtins.bytes
     """repair, replace: DSSE envelope of the epoch certificate that the plan refers to."""
     ceremony_keys: _builtins.bool
-    """The coordinator supports Share, and passes on the keys that custodians create for a single ceremony. Otherwise,
-    custodians refuse all ceremonies except destroy.
-    """
-    unsigned: _builtins.bool
-    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
+    """Always true, because custodians of release 0.5 refuse a request without it."""
     @_builtins.property
     def rosters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """DSSE envelopes of earlier rosters, back to the one that the certificate names, for custodians that do not have
@@ -978,11 +885,10 @@ class ProposeRequest(_message.Message):
         certificate: _builtins.bytes = ...,
         rosters: _abc.Iterable[_builtins.bytes] | None = ...,
         ceremony_keys: _builtins.bool = ...,
-        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_keys", b"ceremony_keys", "certificate", b"certificate", "plan", b"plan", "rosters", b"rosters", "unsigned", b"unsigned"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_keys", b"ceremony_keys", "certificate", b"certificate", "plan", b"plan", "rosters", b"rosters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1015,22 +921,16 @@ Global___SealedParts: _TypeAlias = SealedParts  # noqa: Y015
 class ProposeResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    HEADER_FIELD_NUMBER: _builtins.int
-    PARTS_FIELD_NUMBER: _builtins.int
     WENT_BY_FIELD_NUMBER: _builtins.int
     STATEMENT_FIELD_NUMBER: _builtins.int
     CEREMONY_KEYS_FIELD_NUMBER: _builtins.int
-    header: _builtins.bytes
-    """Only from custodians of the first release, which do not support Share."""
     statement: _builtins.bytes
     """DSSE envelope. For generate and rotate, it contains the key that this custodian created for the ceremony. For
     repair and replace, it is the request of the custodian that is rebuilt. For destroy, it is this custodian's
     consent.
     """
     ceremony_keys: _builtins.bool
-    """This custodian creates a separate key for each ceremony. Custodians of the first release do not set this."""
-    @_builtins.property
-    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___SealedParts]: ...
+    """Always true, because coordinators of release 0.5 refuse an answer without it."""
     @_builtins.property
     def went_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """generate, rotate, after Share: the participants of the ceremony, as this custodian knows them."""
@@ -1038,15 +938,13 @@ class ProposeResponse(_message.Message):
     def __init__(
         self,
         *,
-        header: _builtins.bytes = ...,
-        parts: _abc.Iterable[Global___SealedParts] | None = ...,
         went_by: _abc.Iterable[_builtins.str] | None = ...,
         statement: _builtins.bytes = ...,
         ceremony_keys: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_keys", b"ceremony_keys", "header", b"header", "parts", b"parts", "statement", b"statement", "went_by", b"went_by"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_keys", b"ceremony_keys", "statement", b"statement", "went_by", b"went_by"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1059,12 +957,9 @@ class ShareRequest(_message.Message):
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     AHEAD_FIELD_NUMBER: _builtins.int
-    UNSIGNED_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
     ahead: _builtins.bool
     """The called custodian's key is left out, because its answer to Propose is still on the way. It adds the key itself."""
-    unsigned: _builtins.bool
-    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """DSSE envelopes with the ceremony keys of all participants."""
@@ -1075,11 +970,10 @@ class ShareRequest(_message.Message):
         ceremony_id: _builtins.str = ...,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
         ahead: _builtins.bool = ...,
-        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "keys", b"keys", "unsigned", b"unsigned"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "keys", b"keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1118,10 +1012,7 @@ class DeliverRequest(_message.Message):
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     HEADERS_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
-    UNSIGNED_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
-    unsigned: _builtins.bool
-    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
     @_builtins.property
     def headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The headers of all participants."""
@@ -1136,11 +1027,10 @@ class DeliverRequest(_message.Message):
         ceremony_id: _builtins.str = ...,
         headers: _abc.Iterable[_builtins.bytes] | None = ...,
         parts: _abc.Iterable[Global___SealedParts] | None = ...,
-        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "headers", b"headers", "parts", b"parts", "unsigned", b"unsigned"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "headers", b"headers", "parts", b"parts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1173,12 +1063,9 @@ class ConfirmRequest(_message.Message):
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     COMMITMENTS_FIELD_NUMBER: _builtins.int
     AHEAD_FIELD_NUMBER: _builtins.int
-    UNSIGNED_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
     ahead: _builtins.bool
     """The called custodian's commitments are left out, because they are still on the way. It adds them itself."""
-    unsigned: _builtins.bool
-    """Only release 0.3 sets or reads this (docs/spec/ceremony.md, "Beside release 0.3")."""
     @_builtins.property
     def commitments(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The commitments of all participants."""
@@ -1189,11 +1076,10 @@ class ConfirmRequest(_message.Message):
         ceremony_id: _builtins.str = ...,
         commitments: _abc.Iterable[_builtins.bytes] | None = ...,
         ahead: _builtins.bool = ...,
-        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "commitments", b"commitments", "unsigned", b"unsigned"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "commitments", b"commitments"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1865,7 +1751,7 @@ class StatusResponse(_message.Message):
     more: _builtins.bool
     """There are more ceremonies or leases. Ask again with the numbers of those received."""
     owners_checked: _builtins.bool
-    """Whether `refused_owners` is an answer. A sealed custodian, and one of release 0.4, gives none."""
+    """Whether `refused_owners` is an answer. A sealed custodian gives none."""
     @_builtins.property
     def description(self) -> Global___DescribeResponse: ...
     @_builtins.property

@@ -50,20 +50,10 @@ class CustodianStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeResponse.FromString,
                 _registered_method=True)
-        self.Revoke = channel.unary_unary(
-                '/keyquorum.v1.Custodian/Revoke',
-                request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeResponse.FromString,
-                _registered_method=True)
         self.Endorse = channel.unary_unary(
                 '/keyquorum.v1.Custodian/Endorse',
                 request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.EndorseRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.EndorseResponse.FromString,
-                _registered_method=True)
-        self.RevokeGrant = channel.unary_unary(
-                '/keyquorum.v1.Custodian/RevokeGrant',
-                request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.GrantReceipt.FromString,
                 _registered_method=True)
 
 
@@ -93,23 +83,8 @@ class CustodianServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def Revoke(self, request, context):
-        """Passes on the operators' revocations. The custodian verifies them like every signed document. It accepts no other
-        kind of document from a coordinator.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def Endorse(self, request, context):
         """Signs this custodian's public keys of an active epoch's sealing key (docs/spec/data-set.md).
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def RevokeGrant(self, request, context):
-        """Verifies and stores an owner's revocation of a grant (docs/spec/grant.md). Idempotent.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -133,20 +108,10 @@ def add_CustodianServicer_to_server(servicer, server):
                     request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeResponse.SerializeToString,
             ),
-            'Revoke': grpc.unary_unary_rpc_method_handler(
-                    servicer.Revoke,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeResponse.SerializeToString,
-            ),
             'Endorse': grpc.unary_unary_rpc_method_handler(
                     servicer.Endorse,
                     request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.EndorseRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.EndorseResponse.SerializeToString,
-            ),
-            'RevokeGrant': grpc.unary_unary_rpc_method_handler(
-                    servicer.RevokeGrant,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.GrantReceipt.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -242,33 +207,6 @@ class Custodian:
             _registered_method=True)
 
     @staticmethod
-    def Revoke(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.Custodian/Revoke',
-            keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
     def Endorse(request,
             target,
             options=(),
@@ -285,33 +223,6 @@ class Custodian:
             '/keyquorum.v1.Custodian/Endorse',
             keyquorum__protos_dot_v1_dot_custodian__pb2.EndorseRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_custodian__pb2.EndorseResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def RevokeGrant(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.Custodian/RevokeGrant',
-            keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_custodian__pb2.GrantReceipt.FromString,
             options,
             channel_credentials,
             insecure,

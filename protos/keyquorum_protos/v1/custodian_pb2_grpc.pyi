@@ -41,14 +41,8 @@ class CustodianStub:
     GetWindow: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.GetWindowRequest, _custodian_pb2.GetWindowResponse]
     """The current window statement: a nonce and the answer key, signed with the custodian's identity."""
     Describe: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.DescribeRequest, _custodian_pb2.DescribeResponse]
-    Revoke: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.RevokeRequest, _custodian_pb2.RevokeResponse]
-    """Passes on the operators' revocations. The custodian verifies them like every signed document. It accepts no other
-    kind of document from a coordinator.
-    """
     Endorse: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.EndorseRequest, _custodian_pb2.EndorseResponse]
     """Signs this custodian's public keys of an active epoch's sealing key (docs/spec/data-set.md)."""
-    RevokeGrant: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _custodian_pb2.GrantReceipt]
-    """Verifies and stores an owner's revocation of a grant (docs/spec/grant.md). Idempotent."""
 
 @_typing.type_check_only
 class CustodianAsyncStub(CustodianStub):
@@ -63,14 +57,8 @@ class CustodianAsyncStub(CustodianStub):
     GetWindow: _aio.UnaryUnaryMultiCallable[_custodian_pb2.GetWindowRequest, _custodian_pb2.GetWindowResponse]  # type: ignore[assignment]
     """The current window statement: a nonce and the answer key, signed with the custodian's identity."""
     Describe: _aio.UnaryUnaryMultiCallable[_custodian_pb2.DescribeRequest, _custodian_pb2.DescribeResponse]  # type: ignore[assignment]
-    Revoke: _aio.UnaryUnaryMultiCallable[_custodian_pb2.RevokeRequest, _custodian_pb2.RevokeResponse]  # type: ignore[assignment]
-    """Passes on the operators' revocations. The custodian verifies them like every signed document. It accepts no other
-    kind of document from a coordinator.
-    """
     Endorse: _aio.UnaryUnaryMultiCallable[_custodian_pb2.EndorseRequest, _custodian_pb2.EndorseResponse]  # type: ignore[assignment]
     """Signs this custodian's public keys of an active epoch's sealing key (docs/spec/data-set.md)."""
-    RevokeGrant: _aio.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _custodian_pb2.GrantReceipt]  # type: ignore[assignment]
-    """Verifies and stores an owner's revocation of a grant (docs/spec/grant.md). Idempotent."""
 
 class CustodianServicer(metaclass=_abc_1.ABCMeta):
     """The calls of a coordinator to a custodian. Caller role: coordinator."""
@@ -102,30 +90,12 @@ class CustodianServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_custodian_pb2.DescribeResponse, _abc.Awaitable[_custodian_pb2.DescribeResponse]]: ...
 
     @_abc_1.abstractmethod
-    def Revoke(
-        self,
-        request: _custodian_pb2.RevokeRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_custodian_pb2.RevokeResponse, _abc.Awaitable[_custodian_pb2.RevokeResponse]]:
-        """Passes on the operators' revocations. The custodian verifies them like every signed document. It accepts no other
-        kind of document from a coordinator.
-        """
-
-    @_abc_1.abstractmethod
     def Endorse(
         self,
         request: _custodian_pb2.EndorseRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_custodian_pb2.EndorseResponse, _abc.Awaitable[_custodian_pb2.EndorseResponse]]:
         """Signs this custodian's public keys of an active epoch's sealing key (docs/spec/data-set.md)."""
-
-    @_abc_1.abstractmethod
-    def RevokeGrant(
-        self,
-        request: _custodian_pb2.RevokeGrantRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_custodian_pb2.GrantReceipt, _abc.Awaitable[_custodian_pb2.GrantReceipt]]:
-        """Verifies and stores an owner's revocation of a grant (docs/spec/grant.md). Idempotent."""
 
 def add_CustodianServicer_to_server(servicer: CustodianServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -24,41 +24,31 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&keyquorum_protos/v1/data_notices.proto\x12\x0ckeyquorum.v1\"%\n\x13RecordNoticeRequest\x12\x0e\n\x06notice\x18\x01 \x01(\x0c\"E\n\x14RecordNoticeResponse\x12-\n\x08receipts\x18\x01 \x03(\x0b\x32\x1b.keyquorum.v1.NoticeReceipt\"D\n\rNoticeReceipt\x12\x11\n\tcustodian\x18\x01 \x01(\t\x12\x0f\n\x07receipt\x18\x02 \x01(\x0c\x12\x0f\n\x07problem\x18\x03 \x01(\t\"#\n\x11KeepNoticeRequest\x12\x0e\n\x06notice\x18\x01 \x01(\x0c\"%\n\x12KeepNoticeResponse\x12\x0f\n\x07receipt\x18\x01 \x01(\x0c\"c\n\x15ListDependentsRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x66iles\x18\x02 \x03(\t\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\r\n\x05owner\x18\x04 \x01(\t\x12\r\n\x05users\x18\x05 \x01(\x08\"\xc3\x01\n\x16ListDependentsResponse\x12+\n\ndependents\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.Dependent\x12\x14\n\x0cunregistered\x18\x02 \x03(\t\x12+\n\x07vacated\x18\x03 \x03(\x0b\x32\x1a.keyquorum.v1.VacatedEpoch\x12&\n\x05users\x18\x04 \x03(\x0b\x32\x17.keyquorum.v1.EpochUser\x12\x11\n\thas_users\x18\x05 \x01(\x08\"9\n\x0cVacatedEpoch\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\n\n\x02\x61t\x18\x03 \x01(\x04\"+\n\tEpochUser\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x0f\n\x07last_at\x18\x02 \x01(\x04\"\xea\x01\n\tDependent\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\r\n\x05owner\x18\x03 \x01(\t\x12\r\n\x05\x66iles\x18\x04 \x01(\x04\x12\x12\n\nkeep_until\x18\x05 \x01(\x04\x12\x11\n\tdata_sets\x18\x06 \x03(\t\x12\x10\n\x08services\x18\x07 \x03(\t\x12\x0f\n\x07secrets\x18\x08 \x01(\x04\x12\x13\n\x0bknown_names\x18\t \x03(\t\x12\x11\n\treleasing\x18\n \x01(\x04\x12\x12\n\nrelease_at\x18\x0b \x01(\x04\x12\x0c\n\x04keys\x18\x0c \x01(\x04\x12\x0c\n\x04jobs\x18\r \x01(\x04\"#\n\x0fListUsesRequest\x12\x10\n\x08\x64\x61ta_set\x18\x01 \x01(\t\"A\n\x10ListUsesResponse\x12\x1f\n\x04uses\x18\x01 \x03(\x0b\x32\x11.keyquorum.v1.Use\x12\x0c\n\x04more\x18\x02 \x01(\x08\"\xe5\x02\n\x03Use\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0e\n\x06key_id\x18\x05 \x01(\t\x12\r\n\x05\x65poch\x18\x06 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x07 \x03(\t\x12\x0f\n\x07workers\x18\x08 \x03(\t\x12\x0e\n\x06images\x18\t \x03(\t\x12\x16\n\x0e\x63lassification\x18\n \x01(\t\x12\x16\n\x0e\x65xport_control\x18\x0b \x01(\t\x12\x0f\n\x07regions\x18\x0c \x03(\t\x12\x16\n\x0e\x65vidence_types\x18\r \x03(\t\x12\x10\n\x08purposes\x18\x0e \x03(\t\x12\x0e\n\x06\x65gress\x18\x0f \x03(\t\x12\x18\n\x10lifetime_seconds\x18\x10 \x01(\x04\x12\x14\n\x0cwall_seconds\x18\x11 \x01(\x04\x12\x0c\n\x04\x63pus\x18\x12 \x01(\x04\x12\x0c\n\x04gpus\x18\x13 \x01(\x04\x12\x12\n\nmemory_mib\x18\x14 \x01(\x04\x32\xfc\x01\n\x0b\x44\x61taNotices\x12O\n\x06Record\x12!.keyquorum.v1.RecordNoticeRequest\x1a\".keyquorum.v1.RecordNoticeResponse\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponse\x12I\n\x08ListUses\x12\x1d.keyquorum.v1.ListUsesRequest\x1a\x1e.keyquorum.v1.ListUsesResponse2\xb0\x01\n\x10\x44\x61taNoticeKeeper\x12I\n\x04Keep\x12\x1f.keyquorum.v1.KeepNoticeRequest\x1a .keyquorum.v1.KeepNoticeResponse\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&keyquorum_protos/v1/data_notices.proto\x12\x0ckeyquorum.v1\"c\n\x15ListDependentsRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x66iles\x18\x02 \x03(\t\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\r\n\x05owner\x18\x04 \x01(\t\x12\r\n\x05users\x18\x05 \x01(\x08\"\xc3\x01\n\x16ListDependentsResponse\x12+\n\ndependents\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.Dependent\x12\x14\n\x0cunregistered\x18\x02 \x03(\t\x12+\n\x07vacated\x18\x03 \x03(\x0b\x32\x1a.keyquorum.v1.VacatedEpoch\x12&\n\x05users\x18\x04 \x03(\x0b\x32\x17.keyquorum.v1.EpochUser\x12\x11\n\thas_users\x18\x05 \x01(\x08\"9\n\x0cVacatedEpoch\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\n\n\x02\x61t\x18\x03 \x01(\x04\"+\n\tEpochUser\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x0f\n\x07last_at\x18\x02 \x01(\x04\"\xea\x01\n\tDependent\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\r\n\x05owner\x18\x03 \x01(\t\x12\r\n\x05\x66iles\x18\x04 \x01(\x04\x12\x12\n\nkeep_until\x18\x05 \x01(\x04\x12\x11\n\tdata_sets\x18\x06 \x03(\t\x12\x10\n\x08services\x18\x07 \x03(\t\x12\x0f\n\x07secrets\x18\x08 \x01(\x04\x12\x13\n\x0bknown_names\x18\t \x03(\t\x12\x11\n\treleasing\x18\n \x01(\x04\x12\x12\n\nrelease_at\x18\x0b \x01(\x04\x12\x0c\n\x04keys\x18\x0c \x01(\x04\x12\x0c\n\x04jobs\x18\r \x01(\x04\"#\n\x0fListUsesRequest\x12\x10\n\x08\x64\x61ta_set\x18\x01 \x01(\t\"A\n\x10ListUsesResponse\x12\x1f\n\x04uses\x18\x01 \x03(\x0b\x32\x11.keyquorum.v1.Use\x12\x0c\n\x04more\x18\x02 \x01(\x08\"\xe5\x02\n\x03Use\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0e\n\x06key_id\x18\x05 \x01(\t\x12\r\n\x05\x65poch\x18\x06 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x07 \x03(\t\x12\x0f\n\x07workers\x18\x08 \x03(\t\x12\x0e\n\x06images\x18\t \x03(\t\x12\x16\n\x0e\x63lassification\x18\n \x01(\t\x12\x16\n\x0e\x65xport_control\x18\x0b \x01(\t\x12\x0f\n\x07regions\x18\x0c \x03(\t\x12\x16\n\x0e\x65vidence_types\x18\r \x03(\t\x12\x10\n\x08purposes\x18\x0e \x03(\t\x12\x0e\n\x06\x65gress\x18\x0f \x03(\t\x12\x18\n\x10lifetime_seconds\x18\x10 \x01(\x04\x12\x14\n\x0cwall_seconds\x18\x11 \x01(\x04\x12\x0c\n\x04\x63pus\x18\x12 \x01(\x04\x12\x0c\n\x04gpus\x18\x13 \x01(\x04\x12\x12\n\nmemory_mib\x18\x14 \x01(\x04\x32\xab\x01\n\x0b\x44\x61taNotices\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponse\x12I\n\x08ListUses\x12\x1d.keyquorum.v1.ListUsesRequest\x1a\x1e.keyquorum.v1.ListUsesResponse2e\n\x10\x44\x61taNoticeKeeper\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'keyquorum_protos.v1.data_notices_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_RECORDNOTICEREQUEST']._serialized_start=56
-  _globals['_RECORDNOTICEREQUEST']._serialized_end=93
-  _globals['_RECORDNOTICERESPONSE']._serialized_start=95
-  _globals['_RECORDNOTICERESPONSE']._serialized_end=164
-  _globals['_NOTICERECEIPT']._serialized_start=166
-  _globals['_NOTICERECEIPT']._serialized_end=234
-  _globals['_KEEPNOTICEREQUEST']._serialized_start=236
-  _globals['_KEEPNOTICEREQUEST']._serialized_end=271
-  _globals['_KEEPNOTICERESPONSE']._serialized_start=273
-  _globals['_KEEPNOTICERESPONSE']._serialized_end=310
-  _globals['_LISTDEPENDENTSREQUEST']._serialized_start=312
-  _globals['_LISTDEPENDENTSREQUEST']._serialized_end=411
-  _globals['_LISTDEPENDENTSRESPONSE']._serialized_start=414
-  _globals['_LISTDEPENDENTSRESPONSE']._serialized_end=609
-  _globals['_VACATEDEPOCH']._serialized_start=611
-  _globals['_VACATEDEPOCH']._serialized_end=668
-  _globals['_EPOCHUSER']._serialized_start=670
-  _globals['_EPOCHUSER']._serialized_end=713
-  _globals['_DEPENDENT']._serialized_start=716
-  _globals['_DEPENDENT']._serialized_end=950
-  _globals['_LISTUSESREQUEST']._serialized_start=952
-  _globals['_LISTUSESREQUEST']._serialized_end=987
-  _globals['_LISTUSESRESPONSE']._serialized_start=989
-  _globals['_LISTUSESRESPONSE']._serialized_end=1054
-  _globals['_USE']._serialized_start=1057
-  _globals['_USE']._serialized_end=1414
-  _globals['_DATANOTICES']._serialized_start=1417
-  _globals['_DATANOTICES']._serialized_end=1669
-  _globals['_DATANOTICEKEEPER']._serialized_start=1672
-  _globals['_DATANOTICEKEEPER']._serialized_end=1848
+  _globals['_LISTDEPENDENTSREQUEST']._serialized_start=56
+  _globals['_LISTDEPENDENTSREQUEST']._serialized_end=155
+  _globals['_LISTDEPENDENTSRESPONSE']._serialized_start=158
+  _globals['_LISTDEPENDENTSRESPONSE']._serialized_end=353
+  _globals['_VACATEDEPOCH']._serialized_start=355
+  _globals['_VACATEDEPOCH']._serialized_end=412
+  _globals['_EPOCHUSER']._serialized_start=414
+  _globals['_EPOCHUSER']._serialized_end=457
+  _globals['_DEPENDENT']._serialized_start=460
+  _globals['_DEPENDENT']._serialized_end=694
+  _globals['_LISTUSESREQUEST']._serialized_start=696
+  _globals['_LISTUSESREQUEST']._serialized_end=731
+  _globals['_LISTUSESRESPONSE']._serialized_start=733
+  _globals['_LISTUSESRESPONSE']._serialized_end=798
+  _globals['_USE']._serialized_start=801
+  _globals['_USE']._serialized_end=1158
+  _globals['_DATANOTICES']._serialized_start=1161
+  _globals['_DATANOTICES']._serialized_end=1332
+  _globals['_DATANOTICEKEEPER']._serialized_start=1334
+  _globals['_DATANOTICEKEEPER']._serialized_end=1435
 # @@protoc_insertion_point(module_scope)

@@ -19,112 +19,6 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
-class RecordNoticeRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NOTICE_FIELD_NUMBER: _builtins.int
-    notice: _builtins.bytes
-    """DSSE envelope of the notice, signed by its owner."""
-    def __init__(
-        self,
-        *,
-        notice: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["notice", b"notice"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RecordNoticeRequest: _TypeAlias = RecordNoticeRequest  # noqa: Y015
-
-@_typing.final
-class RecordNoticeResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    RECEIPTS_FIELD_NUMBER: _builtins.int
-    @_builtins.property
-    def receipts(self) -> _containers.RepeatedCompositeFieldContainer[Global___NoticeReceipt]: ...
-    def __init__(
-        self,
-        *,
-        receipts: _abc.Iterable[Global___NoticeReceipt] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["receipts", b"receipts"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RecordNoticeResponse: _TypeAlias = RecordNoticeResponse  # noqa: Y015
-
-@_typing.final
-class NoticeReceipt(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    CUSTODIAN_FIELD_NUMBER: _builtins.int
-    RECEIPT_FIELD_NUMBER: _builtins.int
-    PROBLEM_FIELD_NUMBER: _builtins.int
-    custodian: _builtins.str
-    receipt: _builtins.bytes
-    """DSSE envelope. Empty if the custodian did not store the notice."""
-    problem: _builtins.str
-    """Why it did not."""
-    def __init__(
-        self,
-        *,
-        custodian: _builtins.str = ...,
-        receipt: _builtins.bytes = ...,
-        problem: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodian", b"custodian", "problem", b"problem", "receipt", b"receipt"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___NoticeReceipt: _TypeAlias = NoticeReceipt  # noqa: Y015
-
-@_typing.final
-class KeepNoticeRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NOTICE_FIELD_NUMBER: _builtins.int
-    notice: _builtins.bytes
-    def __init__(
-        self,
-        *,
-        notice: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["notice", b"notice"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___KeepNoticeRequest: _TypeAlias = KeepNoticeRequest  # noqa: Y015
-
-@_typing.final
-class KeepNoticeResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    RECEIPT_FIELD_NUMBER: _builtins.int
-    receipt: _builtins.bytes
-    """DSSE envelope."""
-    def __init__(
-        self,
-        *,
-        receipt: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["receipt", b"receipt"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___KeepNoticeResponse: _TypeAlias = KeepNoticeResponse  # noqa: Y015
-
-@_typing.final
 class ListDependentsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -176,7 +70,7 @@ class ListDependentsResponse(_message.Message):
     def dependents(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dependent]: ...
     @_builtins.property
     def unregistered(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Those of the request's files that are not registered. Release 0.2 names none."""
+        """Those of the request's files that are not registered."""
 
     @_builtins.property
     def vacated(self) -> _containers.RepeatedCompositeFieldContainer[Global___VacatedEpoch]:
@@ -278,7 +172,7 @@ class Dependent(_message.Message):
     keep_until: _builtins.int
     """The owner asks not to erase the epoch before this time, in Unix seconds. 0 if it named none."""
     secrets: _builtins.int
-    """How many of the files are names of small secrets. 0 in earlier releases."""
+    """How many of the files are names of small secrets."""
     releasing: _builtins.int
     """How many of the names of small secrets the owner has released. They keep the epoch only until the waiting period
     ends. 0 before release 0.5.

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class DataNoticesStub:
-    """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
+    """Lists the data that depends on an epoch, which owners register in the ledger (docs/spec/data-notice.md). A coordinator
+    offers this service. Caller roles: owner, operator.
     """
 
     def __init__(self, channel):
@@ -36,11 +36,6 @@ class DataNoticesStub:
         Args:
             channel: A grpc.Channel.
         """
-        self.Record = channel.unary_unary(
-                '/keyquorum.v1.DataNotices/Record',
-                request_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.RecordNoticeRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.RecordNoticeResponse.FromString,
-                _registered_method=True)
         self.List = channel.unary_unary(
                 '/keyquorum.v1.DataNotices/List',
                 request_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsRequest.SerializeToString,
@@ -54,16 +49,9 @@ class DataNoticesStub:
 
 
 class DataNoticesServicer:
-    """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
+    """Lists the data that depends on an epoch, which owners register in the ledger (docs/spec/data-notice.md). A coordinator
+    offers this service. Caller roles: owner, operator.
     """
-
-    def Record(self, request, context):
-        """Passes a notice to every custodian. The owner verifies the receipts.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
         """The owners' registrations, as the custodians report it. For people and alarms.
@@ -82,11 +70,6 @@ class DataNoticesServicer:
 
 def add_DataNoticesServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'Record': grpc.unary_unary_rpc_method_handler(
-                    servicer.Record,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.RecordNoticeRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.RecordNoticeResponse.SerializeToString,
-            ),
             'List': grpc.unary_unary_rpc_method_handler(
                     servicer.List,
                     request_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsRequest.FromString,
@@ -106,36 +89,9 @@ def add_DataNoticesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class DataNotices:
-    """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
+    """Lists the data that depends on an epoch, which owners register in the ledger (docs/spec/data-notice.md). A coordinator
+    offers this service. Caller roles: owner, operator.
     """
-
-    @staticmethod
-    def Record(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.DataNotices/Record',
-            keyquorum__protos_dot_v1_dot_data__notices__pb2.RecordNoticeRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_data__notices__pb2.RecordNoticeResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
 
     @staticmethod
     def List(request,
@@ -202,11 +158,6 @@ class DataNoticeKeeperStub:
         Args:
             channel: A grpc.Channel.
         """
-        self.Keep = channel.unary_unary(
-                '/keyquorum.v1.DataNoticeKeeper/Keep',
-                request_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.KeepNoticeRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.KeepNoticeResponse.FromString,
-                _registered_method=True)
         self.List = channel.unary_unary(
                 '/keyquorum.v1.DataNoticeKeeper/List',
                 request_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsRequest.SerializeToString,
@@ -218,13 +169,6 @@ class DataNoticeKeeperServicer:
     """A custodian's store of these notices. Caller role: coordinator.
     """
 
-    def Keep(self, request, context):
-        """Verifies and stores a notice. Idempotent.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def List(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -234,11 +178,6 @@ class DataNoticeKeeperServicer:
 
 def add_DataNoticeKeeperServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'Keep': grpc.unary_unary_rpc_method_handler(
-                    servicer.Keep,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.KeepNoticeRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.KeepNoticeResponse.SerializeToString,
-            ),
             'List': grpc.unary_unary_rpc_method_handler(
                     servicer.List,
                     request_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsRequest.FromString,
@@ -255,33 +194,6 @@ def add_DataNoticeKeeperServicer_to_server(servicer, server):
 class DataNoticeKeeper:
     """A custodian's store of these notices. Caller role: coordinator.
     """
-
-    @staticmethod
-    def Keep(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.DataNoticeKeeper/Keep',
-            keyquorum__protos_dot_v1_dot_data__notices__pb2.KeepNoticeRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_data__notices__pb2.KeepNoticeResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
 
     @staticmethod
     def List(request,

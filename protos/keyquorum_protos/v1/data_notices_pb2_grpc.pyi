@@ -27,16 +27,14 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class DataNoticesStub:
-    """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
+    """Lists the data that depends on an epoch, which owners register in the ledger (docs/spec/data-notice.md). A coordinator
+    offers this service. Caller roles: owner, operator.
     """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> DataNoticesAsyncStub: ...
-    Record: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.RecordNoticeRequest, _data_notices_pb2.RecordNoticeResponse]
-    """Passes a notice to every custodian. The owner verifies the receipts."""
     List: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]
     """The owners' registrations, as the custodians report it. For people and alarms."""
     ListUses: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.ListUsesRequest, _data_notices_pb2.ListUsesResponse]
@@ -44,30 +42,20 @@ class DataNoticesStub:
 
 @_typing.type_check_only
 class DataNoticesAsyncStub(DataNoticesStub):
-    """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
+    """Lists the data that depends on an epoch, which owners register in the ledger (docs/spec/data-notice.md). A coordinator
+    offers this service. Caller roles: owner, operator.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
-    Record: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.RecordNoticeRequest, _data_notices_pb2.RecordNoticeResponse]  # type: ignore[assignment]
-    """Passes a notice to every custodian. The owner verifies the receipts."""
     List: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]  # type: ignore[assignment]
     """The owners' registrations, as the custodians report it. For people and alarms."""
     ListUses: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.ListUsesRequest, _data_notices_pb2.ListUsesResponse]  # type: ignore[assignment]
     """What a removal or another change could stop. For people."""
 
 class DataNoticesServicer(metaclass=_abc_1.ABCMeta):
-    """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
+    """Lists the data that depends on an epoch, which owners register in the ledger (docs/spec/data-notice.md). A coordinator
+    offers this service. Caller roles: owner, operator.
     """
-
-    @_abc_1.abstractmethod
-    def Record(
-        self,
-        request: _data_notices_pb2.RecordNoticeRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_data_notices_pb2.RecordNoticeResponse, _abc.Awaitable[_data_notices_pb2.RecordNoticeResponse]]:
-        """Passes a notice to every custodian. The owner verifies the receipts."""
 
     @_abc_1.abstractmethod
     def List(
@@ -94,8 +82,6 @@ class DataNoticeKeeperStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> DataNoticeKeeperAsyncStub: ...
-    Keep: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.KeepNoticeRequest, _data_notices_pb2.KeepNoticeResponse]
-    """Verifies and stores a notice. Idempotent."""
     List: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]
 
 @_typing.type_check_only
@@ -103,20 +89,10 @@ class DataNoticeKeeperAsyncStub(DataNoticeKeeperStub):
     """A custodian's store of these notices. Caller role: coordinator."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
-    Keep: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.KeepNoticeRequest, _data_notices_pb2.KeepNoticeResponse]  # type: ignore[assignment]
-    """Verifies and stores a notice. Idempotent."""
     List: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]  # type: ignore[assignment]
 
 class DataNoticeKeeperServicer(metaclass=_abc_1.ABCMeta):
     """A custodian's store of these notices. Caller role: coordinator."""
-
-    @_abc_1.abstractmethod
-    def Keep(
-        self,
-        request: _data_notices_pb2.KeepNoticeRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_data_notices_pb2.KeepNoticeResponse, _abc.Awaitable[_data_notices_pb2.KeepNoticeResponse]]:
-        """Verifies and stores a notice. Idempotent."""
 
     @_abc_1.abstractmethod
     def List(

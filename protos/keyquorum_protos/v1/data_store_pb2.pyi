@@ -215,12 +215,12 @@ class LocateBlockRequest(_message.Message):
     write: _builtins.bool
     """For PUT instead of GET."""
     sends_check: _builtins.bool
-    """The caller sends the check value that a URL with a fragment needs. Release 0.2 does not."""
+    """Always true, because coordinators of release 0.5 otherwise withhold the URLs that need a check value."""
     @_builtins.property
     def block(self) -> Global___BlockName: ...
     @_builtins.property
     def also(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlockName]:
-        """Further blocks of the same data set: up to 63 for GET, 15 for PUT. Release 0.2 ignores them."""
+        """Further blocks of the same data set: up to 63 for GET, 15 for PUT."""
 
     def __init__(
         self,

@@ -64,7 +64,7 @@ class NewestResponse(_message.Message):
     """The copies: leaves from number `first` up to, but without, `end`."""
     end: _builtins.int
     read: _builtins.int
-    """How many leaves the custodian has read, from the first one on. Absent in earlier releases."""
+    """How many leaves the custodian has read, from the first one on."""
     serves_other_coordinator: _builtins.bool
     """Whether a coordinator with another restore id is using a release stream. Not signed."""
     @_builtins.property

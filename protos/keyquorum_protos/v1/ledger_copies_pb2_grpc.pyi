@@ -29,7 +29,7 @@ GRPC_VERSION: str
 
 class LedgerCopiesStub:
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
-    Custodians of earlier releases do not have this service. Caller role: coordinator.
+    Caller role: coordinator.
     """
 
     @_typing.overload
@@ -48,7 +48,7 @@ class LedgerCopiesStub:
 @_typing.type_check_only
 class LedgerCopiesAsyncStub(LedgerCopiesStub):
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
-    Custodians of earlier releases do not have this service. Caller role: coordinator.
+    Caller role: coordinator.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -63,7 +63,7 @@ class LedgerCopiesAsyncStub(LedgerCopiesStub):
 
 class LedgerCopiesServicer(metaclass=_abc_1.ABCMeta):
     """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
-    Custodians of earlier releases do not have this service. Caller role: coordinator.
+    Caller role: coordinator.
     """
 
     @_abc_1.abstractmethod

@@ -25,17 +25,13 @@ _sym_db = _symbol_database.Default()
 from keyquorum_protos.v1 import custodian_pb2 as keyquorum__protos_dot_v1_dot_custodian__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!keyquorum_protos/v1/sealing.proto\x12\x0ckeyquorum.v1\x1a#keyquorum_protos/v1/custodian.proto\"5\n\x14GetSealingKeyRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"%\n\x15GetSealingKeyResponse\x12\x0c\n\x04\x66ile\x18\x01 \x01(\x0c\".\n\x0f\x46indDataRequest\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"#\n\x11GetJobDataRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\";\n\x12GetJobDataResponse\x12%\n\x04\x64\x61ta\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.DataInput\" \n\x0f\x41\x64\x64GrantRequest\x12\r\n\x05grant\x18\x01 \x01(\x0c\"\x12\n\x10\x41\x64\x64GrantResponse\"\"\n\x11ListGrantsRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\t\"P\n\x12ListGrantsResponse\x12)\n\x06grants\x18\x01 \x03(\x0b\x32\x19.keyquorum.v1.StoredGrant\x12\x0f\n\x07is_last\x18\x02 \x01(\x08\"J\n\x0bStoredGrant\x12\r\n\x05grant\x18\x01 \x01(\x0c\x12\r\n\x05owner\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0f\n\x07revoked\x18\x04 \x01(\x08\"\xfd\x01\n\x13RevokeGrantResponse\x12\x41\n\x08receipts\x18\x01 \x03(\x0b\x32/.keyquorum.v1.RevokeGrantResponse.ReceiptsEntry\x12\x41\n\x08problems\x18\x02 \x03(\x0b\x32/.keyquorum.v1.RevokeGrantResponse.ProblemsEntry\x1a/\n\rReceiptsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a/\n\rProblemsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x32\xe1\x03\n\x07Sealing\x12Q\n\x06GetKey\x12\".keyquorum.v1.GetSealingKeyRequest\x1a#.keyquorum.v1.GetSealingKeyResponse\x12\x42\n\x08\x46indData\x12\x1d.keyquorum.v1.FindDataRequest\x1a\x17.keyquorum.v1.DataInput\x12O\n\nGetJobData\x12\x1f.keyquorum.v1.GetJobDataRequest\x1a .keyquorum.v1.GetJobDataResponse\x12I\n\x08\x41\x64\x64Grant\x12\x1d.keyquorum.v1.AddGrantRequest\x1a\x1e.keyquorum.v1.AddGrantResponse\x12O\n\nListGrants\x12\x1f.keyquorum.v1.ListGrantsRequest\x1a .keyquorum.v1.ListGrantsResponse\x12R\n\x0bRevokeGrant\x12 .keyquorum.v1.RevokeGrantRequest\x1a!.keyquorum.v1.RevokeGrantResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!keyquorum_protos/v1/sealing.proto\x12\x0ckeyquorum.v1\x1a#keyquorum_protos/v1/custodian.proto\"5\n\x14GetSealingKeyRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"%\n\x15GetSealingKeyResponse\x12\x0c\n\x04\x66ile\x18\x01 \x01(\x0c\".\n\x0f\x46indDataRequest\x12\r\n\x05owner\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"#\n\x11GetJobDataRequest\x12\x0e\n\x06job_id\x18\x01 \x01(\t\";\n\x12GetJobDataResponse\x12%\n\x04\x64\x61ta\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.DataInput\" \n\x0f\x41\x64\x64GrantRequest\x12\r\n\x05grant\x18\x01 \x01(\x0c\"\x12\n\x10\x41\x64\x64GrantResponse\"\"\n\x11ListGrantsRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\t\"P\n\x12ListGrantsResponse\x12)\n\x06grants\x18\x01 \x03(\x0b\x32\x19.keyquorum.v1.StoredGrant\x12\x0f\n\x07is_last\x18\x02 \x01(\x08\"J\n\x0bStoredGrant\x12\r\n\x05grant\x18\x01 \x01(\x0c\x12\r\n\x05owner\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0f\n\x07revoked\x18\x04 \x01(\x08\x32\x8d\x03\n\x07Sealing\x12Q\n\x06GetKey\x12\".keyquorum.v1.GetSealingKeyRequest\x1a#.keyquorum.v1.GetSealingKeyResponse\x12\x42\n\x08\x46indData\x12\x1d.keyquorum.v1.FindDataRequest\x1a\x17.keyquorum.v1.DataInput\x12O\n\nGetJobData\x12\x1f.keyquorum.v1.GetJobDataRequest\x1a .keyquorum.v1.GetJobDataResponse\x12I\n\x08\x41\x64\x64Grant\x12\x1d.keyquorum.v1.AddGrantRequest\x1a\x1e.keyquorum.v1.AddGrantResponse\x12O\n\nListGrants\x12\x1f.keyquorum.v1.ListGrantsRequest\x1a .keyquorum.v1.ListGrantsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'keyquorum_protos.v1.sealing_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REVOKEGRANTRESPONSE_RECEIPTSENTRY']._loaded_options = None
-  _globals['_REVOKEGRANTRESPONSE_RECEIPTSENTRY']._serialized_options = b'8\001'
-  _globals['_REVOKEGRANTRESPONSE_PROBLEMSENTRY']._loaded_options = None
-  _globals['_REVOKEGRANTRESPONSE_PROBLEMSENTRY']._serialized_options = b'8\001'
   _globals['_GETSEALINGKEYREQUEST']._serialized_start=88
   _globals['_GETSEALINGKEYREQUEST']._serialized_end=141
   _globals['_GETSEALINGKEYRESPONSE']._serialized_start=143
@@ -56,12 +52,6 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTGRANTSRESPONSE']._serialized_end=498
   _globals['_STOREDGRANT']._serialized_start=500
   _globals['_STOREDGRANT']._serialized_end=574
-  _globals['_REVOKEGRANTRESPONSE']._serialized_start=577
-  _globals['_REVOKEGRANTRESPONSE']._serialized_end=830
-  _globals['_REVOKEGRANTRESPONSE_RECEIPTSENTRY']._serialized_start=734
-  _globals['_REVOKEGRANTRESPONSE_RECEIPTSENTRY']._serialized_end=781
-  _globals['_REVOKEGRANTRESPONSE_PROBLEMSENTRY']._serialized_start=783
-  _globals['_REVOKEGRANTRESPONSE_PROBLEMSENTRY']._serialized_end=830
-  _globals['_SEALING']._serialized_start=833
-  _globals['_SEALING']._serialized_end=1314
+  _globals['_SEALING']._serialized_start=577
+  _globals['_SEALING']._serialized_end=974
 # @@protoc_insertion_point(module_scope)

@@ -62,11 +62,6 @@ class SealingStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsResponse.FromString,
                 _registered_method=True)
-        self.RevokeGrant = channel.unary_unary(
-                '/keyquorum.v1.Sealing/RevokeGrant',
-                request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.FromString,
-                _registered_method=True)
 
 
 class SealingServicer:
@@ -108,13 +103,6 @@ class SealingServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def RevokeGrant(self, request, context):
-        """Passes a revocation to every custodian. The owner verifies the receipts.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
 
 def add_SealingServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -142,11 +130,6 @@ def add_SealingServicer_to_server(servicer, server):
                     servicer.ListGrants,
                     request_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsResponse.SerializeToString,
-            ),
-            'RevokeGrant': grpc.unary_unary_rpc_method_handler(
-                    servicer.RevokeGrant,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -286,33 +269,6 @@ class Sealing:
             '/keyquorum.v1.Sealing/ListGrants',
             keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def RevokeGrant(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.Sealing/RevokeGrant',
-            keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.FromString,
             options,
             channel_credentials,
             insecure,

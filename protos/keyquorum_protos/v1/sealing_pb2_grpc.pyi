@@ -45,8 +45,6 @@ class SealingStub:
     AddGrant: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.AddGrantRequest, _sealing_pb2.AddGrantResponse]
     ListGrants: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.ListGrantsRequest, _sealing_pb2.ListGrantsResponse]
     """The grants from the caller and to it."""
-    RevokeGrant: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _sealing_pb2.RevokeGrantResponse]
-    """Passes a revocation to every custodian. The owner verifies the receipts."""
 
 @_typing.type_check_only
 class SealingAsyncStub(SealingStub):
@@ -64,8 +62,6 @@ class SealingAsyncStub(SealingStub):
     AddGrant: _aio.UnaryUnaryMultiCallable[_sealing_pb2.AddGrantRequest, _sealing_pb2.AddGrantResponse]  # type: ignore[assignment]
     ListGrants: _aio.UnaryUnaryMultiCallable[_sealing_pb2.ListGrantsRequest, _sealing_pb2.ListGrantsResponse]  # type: ignore[assignment]
     """The grants from the caller and to it."""
-    RevokeGrant: _aio.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _sealing_pb2.RevokeGrantResponse]  # type: ignore[assignment]
-    """Passes a revocation to every custodian. The owner verifies the receipts."""
 
 class SealingServicer(metaclass=_abc_1.ABCMeta):
     """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
@@ -110,13 +106,5 @@ class SealingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_sealing_pb2.ListGrantsResponse, _abc.Awaitable[_sealing_pb2.ListGrantsResponse]]:
         """The grants from the caller and to it."""
-
-    @_abc_1.abstractmethod
-    def RevokeGrant(
-        self,
-        request: _custodian_pb2.RevokeGrantRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_sealing_pb2.RevokeGrantResponse, _abc.Awaitable[_sealing_pb2.RevokeGrantResponse]]:
-        """Passes a revocation to every custodian. The owner verifies the receipts."""
 
 def add_SealingServicer_to_server(servicer: SealingServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

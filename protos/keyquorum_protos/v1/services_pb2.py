@@ -23,43 +23,40 @@ _sym_db = _symbol_database.Default()
 
 
 from keyquorum_protos.v1 import coordinator_pb2 as keyquorum__protos_dot_v1_dot_coordinator__pb2
-from keyquorum_protos.v1 import custodian_pb2 as keyquorum__protos_dot_v1_dot_custodian__pb2
 from keyquorum_protos.v1 import sealing_pb2 as keyquorum__protos_dot_v1_dot_sealing__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"keyquorum_protos/v1/services.proto\x12\x0ckeyquorum.v1\x1a%keyquorum_protos/v1/coordinator.proto\x1a#keyquorum_protos/v1/custodian.proto\x1a!keyquorum_protos/v1/sealing.proto\"k\n\x14\x43reateServiceRequest\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0e\n\x06\x62undle\x18\x02 \x01(\x0c\x12\x15\n\x08replicas\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\r\n\x05trial\x18\x04 \x01(\x08\x42\x0b\n\t_replicas\"\xd1\x01\n\rStoredService\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0f\n\x07revoked\x18\x02 \x01(\x08\x12\x15\n\x08replicas\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\x0f\n\x07running\x18\x04 \x03(\t\x12\x0f\n\x07problem\x18\x05 \x01(\t\x12\x0e\n\x06number\x18\x06 \x01(\x04\x12\x0f\n\x07stopped\x18\x07 \x01(\t\x12\x12\n\nstopped_at\x18\x08 \x01(\x04\x12\x10\n\x08starting\x18\t \x03(\t\x12\x10\n\x08\x65xpected\x18\n \x03(\tB\x0b\n\t_replicas\"$\n\x13ListServicesRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\x04\"E\n\x14ListServicesResponse\x12-\n\x08services\x18\x01 \x03(\x0b\x32\x1b.keyquorum.v1.StoredService\";\n\x13ScaleServiceRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x10\n\x08replicas\x18\x02 \x01(\r\"\\\n\x14RevokeServiceRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x30\n\x06signed\x18\x02 \x01(\x0b\x32 .keyquorum.v1.RevokeGrantRequest\"&\n\x13\x46\x65tchServiceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\"F\n\x14\x46\x65tchServiceResponse\x12\x1e\n\x03job\x18\x01 \x01(\x0b\x32\x11.keyquorum.v1.Job\x12\x0e\n\x06\x62undle\x18\x02 \x01(\x0c\"o\n\x15ServiceReleaseRequest\x12\x33\n\x07release\x18\x01 \x01(\x0b\x32\".keyquorum.v1.WorkerReleaseRequest\x12\x10\n\x08instance\x18\x02 \x01(\t\x12\x0f\n\x07reports\x18\x03 \x01(\x08\"\\\n\x0bStayRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x10\n\x08instance\x18\x02 \x01(\t\x12\x10\n\x08starting\x18\x03 \x01(\x08\x12\x15\n\rtries_updates\x18\x04 \x01(\x08\"B\n\x0cStayResponse\x12\x0f\n\x07seconds\x18\x01 \x01(\r\x12\x11\n\task_again\x18\x02 \x01(\x08\x12\x0e\n\x06update\x18\x03 \x01(\t\"H\n\x13LeaveServiceRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x10\n\x08instance\x18\x02 \x01(\t\x12\x0b\n\x03why\x18\x03 \x01(\t\"\x16\n\x14LeaveServiceResponse2\xb8\x05\n\x08Services\x12I\n\x06\x43reate\x12\".keyquorum.v1.CreateServiceRequest\x1a\x1b.keyquorum.v1.StoredService\x12M\n\x04List\x12!.keyquorum.v1.ListServicesRequest\x1a\".keyquorum.v1.ListServicesResponse\x12G\n\x05Scale\x12!.keyquorum.v1.ScaleServiceRequest\x1a\x1b.keyquorum.v1.StoredService\x12O\n\x06Revoke\x12\".keyquorum.v1.RevokeServiceRequest\x1a!.keyquorum.v1.RevokeGrantResponse\x12N\n\x05\x46\x65tch\x12!.keyquorum.v1.FetchServiceRequest\x1a\".keyquorum.v1.FetchServiceResponse\x12L\n\x07GetData\x12\x1f.keyquorum.v1.GetJobDataRequest\x1a .keyquorum.v1.GetJobDataResponse\x12K\n\x07Release\x12#.keyquorum.v1.ServiceReleaseRequest\x1a\x19.keyquorum.v1.AnswerEvent0\x01\x12=\n\x04Stay\x12\x19.keyquorum.v1.StayRequest\x1a\x1a.keyquorum.v1.StayResponse\x12N\n\x05Leave\x12!.keyquorum.v1.LeaveServiceRequest\x1a\".keyquorum.v1.LeaveServiceResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\"keyquorum_protos/v1/services.proto\x12\x0ckeyquorum.v1\x1a%keyquorum_protos/v1/coordinator.proto\x1a!keyquorum_protos/v1/sealing.proto\"k\n\x14\x43reateServiceRequest\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0e\n\x06\x62undle\x18\x02 \x01(\x0c\x12\x15\n\x08replicas\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\r\n\x05trial\x18\x04 \x01(\x08\x42\x0b\n\t_replicas\"\xd1\x01\n\rStoredService\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0f\n\x07revoked\x18\x02 \x01(\x08\x12\x15\n\x08replicas\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\x0f\n\x07running\x18\x04 \x03(\t\x12\x0f\n\x07problem\x18\x05 \x01(\t\x12\x0e\n\x06number\x18\x06 \x01(\x04\x12\x0f\n\x07stopped\x18\x07 \x01(\t\x12\x12\n\nstopped_at\x18\x08 \x01(\x04\x12\x10\n\x08starting\x18\t \x03(\t\x12\x10\n\x08\x65xpected\x18\n \x03(\tB\x0b\n\t_replicas\"$\n\x13ListServicesRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\x04\"E\n\x14ListServicesResponse\x12-\n\x08services\x18\x01 \x03(\x0b\x32\x1b.keyquorum.v1.StoredService\";\n\x13ScaleServiceRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x10\n\x08replicas\x18\x02 \x01(\r\"&\n\x13\x46\x65tchServiceRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\"F\n\x14\x46\x65tchServiceResponse\x12\x1e\n\x03job\x18\x01 \x01(\x0b\x32\x11.keyquorum.v1.Job\x12\x0e\n\x06\x62undle\x18\x02 \x01(\x0c\"o\n\x15ServiceReleaseRequest\x12\x33\n\x07release\x18\x01 \x01(\x0b\x32\".keyquorum.v1.WorkerReleaseRequest\x12\x10\n\x08instance\x18\x02 \x01(\t\x12\x0f\n\x07reports\x18\x03 \x01(\x08\"\\\n\x0bStayRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x10\n\x08instance\x18\x02 \x01(\t\x12\x10\n\x08starting\x18\x03 \x01(\x08\x12\x15\n\rtries_updates\x18\x04 \x01(\x08\"B\n\x0cStayResponse\x12\x0f\n\x07seconds\x18\x01 \x01(\r\x12\x11\n\task_again\x18\x02 \x01(\x08\x12\x0e\n\x06update\x18\x03 \x01(\t\"H\n\x13LeaveServiceRequest\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x10\n\x08instance\x18\x02 \x01(\t\x12\x0b\n\x03why\x18\x03 \x01(\t\"\x16\n\x14LeaveServiceResponse2\xe7\x04\n\x08Services\x12I\n\x06\x43reate\x12\".keyquorum.v1.CreateServiceRequest\x1a\x1b.keyquorum.v1.StoredService\x12M\n\x04List\x12!.keyquorum.v1.ListServicesRequest\x1a\".keyquorum.v1.ListServicesResponse\x12G\n\x05Scale\x12!.keyquorum.v1.ScaleServiceRequest\x1a\x1b.keyquorum.v1.StoredService\x12N\n\x05\x46\x65tch\x12!.keyquorum.v1.FetchServiceRequest\x1a\".keyquorum.v1.FetchServiceResponse\x12L\n\x07GetData\x12\x1f.keyquorum.v1.GetJobDataRequest\x1a .keyquorum.v1.GetJobDataResponse\x12K\n\x07Release\x12#.keyquorum.v1.ServiceReleaseRequest\x1a\x19.keyquorum.v1.AnswerEvent0\x01\x12=\n\x04Stay\x12\x19.keyquorum.v1.StayRequest\x1a\x1a.keyquorum.v1.StayResponse\x12N\n\x05Leave\x12!.keyquorum.v1.LeaveServiceRequest\x1a\".keyquorum.v1.LeaveServiceResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'keyquorum_protos.v1.services_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_CREATESERVICEREQUEST']._serialized_start=163
-  _globals['_CREATESERVICEREQUEST']._serialized_end=270
-  _globals['_STOREDSERVICE']._serialized_start=273
-  _globals['_STOREDSERVICE']._serialized_end=482
-  _globals['_LISTSERVICESREQUEST']._serialized_start=484
-  _globals['_LISTSERVICESREQUEST']._serialized_end=520
-  _globals['_LISTSERVICESRESPONSE']._serialized_start=522
-  _globals['_LISTSERVICESRESPONSE']._serialized_end=591
-  _globals['_SCALESERVICEREQUEST']._serialized_start=593
-  _globals['_SCALESERVICEREQUEST']._serialized_end=652
-  _globals['_REVOKESERVICEREQUEST']._serialized_start=654
-  _globals['_REVOKESERVICEREQUEST']._serialized_end=746
-  _globals['_FETCHSERVICEREQUEST']._serialized_start=748
-  _globals['_FETCHSERVICEREQUEST']._serialized_end=786
-  _globals['_FETCHSERVICERESPONSE']._serialized_start=788
-  _globals['_FETCHSERVICERESPONSE']._serialized_end=858
-  _globals['_SERVICERELEASEREQUEST']._serialized_start=860
-  _globals['_SERVICERELEASEREQUEST']._serialized_end=971
-  _globals['_STAYREQUEST']._serialized_start=973
-  _globals['_STAYREQUEST']._serialized_end=1065
-  _globals['_STAYRESPONSE']._serialized_start=1067
-  _globals['_STAYRESPONSE']._serialized_end=1133
-  _globals['_LEAVESERVICEREQUEST']._serialized_start=1135
-  _globals['_LEAVESERVICEREQUEST']._serialized_end=1207
-  _globals['_LEAVESERVICERESPONSE']._serialized_start=1209
-  _globals['_LEAVESERVICERESPONSE']._serialized_end=1231
-  _globals['_SERVICES']._serialized_start=1234
-  _globals['_SERVICES']._serialized_end=1930
+  _globals['_CREATESERVICEREQUEST']._serialized_start=126
+  _globals['_CREATESERVICEREQUEST']._serialized_end=233
+  _globals['_STOREDSERVICE']._serialized_start=236
+  _globals['_STOREDSERVICE']._serialized_end=445
+  _globals['_LISTSERVICESREQUEST']._serialized_start=447
+  _globals['_LISTSERVICESREQUEST']._serialized_end=483
+  _globals['_LISTSERVICESRESPONSE']._serialized_start=485
+  _globals['_LISTSERVICESRESPONSE']._serialized_end=554
+  _globals['_SCALESERVICEREQUEST']._serialized_start=556
+  _globals['_SCALESERVICEREQUEST']._serialized_end=615
+  _globals['_FETCHSERVICEREQUEST']._serialized_start=617
+  _globals['_FETCHSERVICEREQUEST']._serialized_end=655
+  _globals['_FETCHSERVICERESPONSE']._serialized_start=657
+  _globals['_FETCHSERVICERESPONSE']._serialized_end=727
+  _globals['_SERVICERELEASEREQUEST']._serialized_start=729
+  _globals['_SERVICERELEASEREQUEST']._serialized_end=840
+  _globals['_STAYREQUEST']._serialized_start=842
+  _globals['_STAYREQUEST']._serialized_end=934
+  _globals['_STAYRESPONSE']._serialized_start=936
+  _globals['_STAYRESPONSE']._serialized_end=1002
+  _globals['_LEAVESERVICEREQUEST']._serialized_start=1004
+  _globals['_LEAVESERVICEREQUEST']._serialized_end=1076
+  _globals['_LEAVESERVICERESPONSE']._serialized_start=1078
+  _globals['_LEAVESERVICERESPONSE']._serialized_end=1100
+  _globals['_SERVICES']._serialized_start=1103
+  _globals['_SERVICES']._serialized_end=1718
 # @@protoc_insertion_point(module_scope)

@@ -8,7 +8,6 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from keyquorum_protos.v1 import coordinator_pb2 as _coordinator_pb2
-from keyquorum_protos.v1 import custodian_pb2 as _custodian_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -176,29 +175,6 @@ class ScaleServiceRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ScaleServiceRequest: _TypeAlias = ScaleServiceRequest  # noqa: Y015
-
-@_typing.final
-class RevokeServiceRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    SERVICE_ID_FIELD_NUMBER: _builtins.int
-    SIGNED_FIELD_NUMBER: _builtins.int
-    service_id: _builtins.str
-    @_builtins.property
-    def signed(self) -> _custodian_pb2.RevokeGrantRequest: ...
-    def __init__(
-        self,
-        *,
-        service_id: _builtins.str = ...,
-        signed: _custodian_pb2.RevokeGrantRequest | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["signed", b"signed"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["service_id", b"service_id", "signed", b"signed"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___RevokeServiceRequest: _TypeAlias = RevokeServiceRequest  # noqa: Y015
 
 @_typing.final
 class FetchServiceRequest(_message.Message):

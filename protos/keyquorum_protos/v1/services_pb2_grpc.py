@@ -52,11 +52,6 @@ class ServicesStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.ScaleServiceRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.StoredService.FromString,
                 _registered_method=True)
-        self.Revoke = channel.unary_unary(
-                '/keyquorum.v1.Services/Revoke',
-                request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.RevokeServiceRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.FromString,
-                _registered_method=True)
         self.Fetch = channel.unary_unary(
                 '/keyquorum.v1.Services/Fetch',
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.FetchServiceRequest.SerializeToString,
@@ -89,7 +84,7 @@ class ServicesServicer:
     """
 
     def Create(self, request, context):
-        """Caller role of these four: owner.
+        """Caller role of these three: owner.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -103,13 +98,6 @@ class ServicesServicer:
 
     def Scale(self, request, context):
         """Missing associated documentation comment in .proto file."""
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def Revoke(self, request, context):
-        """Passes a revocation to every custodian. The owner verifies the receipts.
-        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -166,11 +154,6 @@ def add_ServicesServicer_to_server(servicer, server):
                     servicer.Scale,
                     request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.ScaleServiceRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_services__pb2.StoredService.SerializeToString,
-            ),
-            'Revoke': grpc.unary_unary_rpc_method_handler(
-                    servicer.Revoke,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.RevokeServiceRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.SerializeToString,
             ),
             'Fetch': grpc.unary_unary_rpc_method_handler(
                     servicer.Fetch,
@@ -280,33 +263,6 @@ class Services:
             '/keyquorum.v1.Services/Scale',
             keyquorum__protos_dot_v1_dot_services__pb2.ScaleServiceRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_services__pb2.StoredService.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def Revoke(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.Services/Revoke',
-            keyquorum__protos_dot_v1_dot_services__pb2.RevokeServiceRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.FromString,
             options,
             channel_credentials,
             insecure,

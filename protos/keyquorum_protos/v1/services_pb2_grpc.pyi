@@ -36,11 +36,9 @@ class ServicesStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ServicesAsyncStub: ...
     Create: _grpc.UnaryUnaryMultiCallable[_services_pb2.CreateServiceRequest, _services_pb2.StoredService]
-    """Caller role of these four: owner."""
+    """Caller role of these three: owner."""
     List: _grpc.UnaryUnaryMultiCallable[_services_pb2.ListServicesRequest, _services_pb2.ListServicesResponse]
     Scale: _grpc.UnaryUnaryMultiCallable[_services_pb2.ScaleServiceRequest, _services_pb2.StoredService]
-    Revoke: _grpc.UnaryUnaryMultiCallable[_services_pb2.RevokeServiceRequest, _sealing_pb2.RevokeGrantResponse]
-    """Passes a revocation to every custodian. The owner verifies the receipts."""
     Fetch: _grpc.UnaryUnaryMultiCallable[_services_pb2.FetchServiceRequest, _services_pb2.FetchServiceResponse]
     """Caller role of the others: worker."""
     GetData: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]
@@ -58,11 +56,9 @@ class ServicesAsyncStub(ServicesStub):
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Create: _aio.UnaryUnaryMultiCallable[_services_pb2.CreateServiceRequest, _services_pb2.StoredService]  # type: ignore[assignment]
-    """Caller role of these four: owner."""
+    """Caller role of these three: owner."""
     List: _aio.UnaryUnaryMultiCallable[_services_pb2.ListServicesRequest, _services_pb2.ListServicesResponse]  # type: ignore[assignment]
     Scale: _aio.UnaryUnaryMultiCallable[_services_pb2.ScaleServiceRequest, _services_pb2.StoredService]  # type: ignore[assignment]
-    Revoke: _aio.UnaryUnaryMultiCallable[_services_pb2.RevokeServiceRequest, _sealing_pb2.RevokeGrantResponse]  # type: ignore[assignment]
-    """Passes a revocation to every custodian. The owner verifies the receipts."""
     Fetch: _aio.UnaryUnaryMultiCallable[_services_pb2.FetchServiceRequest, _services_pb2.FetchServiceResponse]  # type: ignore[assignment]
     """Caller role of the others: worker."""
     GetData: _aio.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]  # type: ignore[assignment]
@@ -83,7 +79,7 @@ class ServicesServicer(metaclass=_abc_1.ABCMeta):
         request: _services_pb2.CreateServiceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_services_pb2.StoredService, _abc.Awaitable[_services_pb2.StoredService]]:
-        """Caller role of these four: owner."""
+        """Caller role of these three: owner."""
 
     @_abc_1.abstractmethod
     def List(
@@ -98,14 +94,6 @@ class ServicesServicer(metaclass=_abc_1.ABCMeta):
         request: _services_pb2.ScaleServiceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_services_pb2.StoredService, _abc.Awaitable[_services_pb2.StoredService]]: ...
-
-    @_abc_1.abstractmethod
-    def Revoke(
-        self,
-        request: _services_pb2.RevokeServiceRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_sealing_pb2.RevokeGrantResponse, _abc.Awaitable[_sealing_pb2.RevokeGrantResponse]]:
-        """Passes a revocation to every custodian. The owner verifies the receipts."""
 
     @_abc_1.abstractmethod
     def Fetch(

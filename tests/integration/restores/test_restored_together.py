@@ -378,6 +378,6 @@ def test_one_operator_orders_a_replacement_only_where_the_ledger_decides(scene, 
     )
     refused(Reason.SIGNATURE_MISSING, open_plan, order, operators, 2)
     if kind is CeremonyKind.REPLACE:
-        assert open_plan(order, operators, 2, by_ledger=True).signers == ("olga",)
+        assert open_plan(order, operators, 2).signers == ("olga",)
     else:
-        refused(Reason.SIGNATURE_MISSING, lambda: open_plan(order, operators, 2, by_ledger=True))
+        refused(Reason.SIGNATURE_MISSING, lambda: open_plan(order, operators, 2))

@@ -56,9 +56,6 @@ class DestroyDriver(CeremonyDriver):
             return
         if self.clock() > self.plan.created_at + PLAN_LIFETIME:
             self.abandon(Reason.STALE, "the plan has expired before the ceremony's end", error)
-        self._abandon_if_forgotten(error)
-
-    def _abandon_if_forgotten(self, error: KeyquorumError) -> None:
         if error.reason is Reason.NOT_FOUND:
             self.abandon(Reason.NOT_FOUND, "a custodian has forgotten the ceremony", error)
 

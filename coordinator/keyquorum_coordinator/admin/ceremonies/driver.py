@@ -38,7 +38,7 @@ from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, POSITIONS, Ceremon
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import open_envelope
 from keyquorum_core.entries.types import NOTHING, Ceremony
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.refusal_causes import grouped
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -365,13 +365,6 @@ class CeremonyDriver(ABC):
                     envelope, payload_type, custodian, "it"
                 )
 
-    def outdated(self, answers: Mapping[str, pb.ProposeResponse]) -> dict[str, KeyquorumError]:
-        """Errors for custodians whose answer to *propose* has no ceremony key. Their release is too old, or the stored
-        answer is from before their upgrade."""
-        stored = self._stored.get(CeremonyStep.PROPOSE, {})
-        without = [name for name, each in answers.items() if not each.ceremony_keys]
-        return {name: _begun_before() if name in stored else _too_old(name) for name in without}
-
     # -- giving up ----------------------------------------------------------------------------------------------------
 
     async def cancel(self, error: KeyquorumError) -> None:
@@ -514,27 +507,6 @@ def is_refusal(error: KeyquorumError) -> bool:
 def _present(names: Iterable[str]) -> dict[str, str]:
     """The column with the participants, once there are some."""
     return {"present": joined} if (joined := " ".join(sorted(names))) else {}
-
-
-def _begun_before() -> KeyquorumError:
-    return RefusedError(
-        Reason.UNSUPPORTED,
-        "an earlier release began this ceremony, and this release cannot continue it",
-        expected="a ceremony that began after the upgrade",
-        actual="answers without ceremony keys",
-        next_step="Start a new ceremony",
-    )
-
-
-def _too_old(custodian: str) -> KeyquorumError:
-    """The error for a custodian of the first release, which makes no ceremony keys."""
-    return RefusedError(
-        Reason.UNSUPPORTED,
-        f"{custodian} runs an older release, which cannot take part in this ceremony",
-        expected="a custodian that makes a key for each ceremony",
-        actual="one that does not",
-        next_step=f"Upgrade {custodian}, then start the ceremony again",
-    )
 
 
 def _silent(custodian: str, seconds: float) -> UnavailableError:

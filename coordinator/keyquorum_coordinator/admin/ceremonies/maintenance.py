@@ -16,7 +16,6 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import aclosing, nullcontext
 from functools import partial
 from operator import attrgetter
-from typing import ClassVar
 
 import grpc.aio
 from sqlalchemy.orm import Session
@@ -58,8 +57,6 @@ class Tending:
     ``clock`` returns unix seconds. ``spared`` returns the keys that a drill uses now. Their epochs are not rotated or
     destroyed here. ``pacer`` slows down the reading of all certificates after a start."""
 
-    LEARNING: ClassVar[type[Learning]] = Learning
-
     def __init__(
         self,
         database: Database,
@@ -84,7 +81,7 @@ class Tending:
         """Epochs that are kept because owners depend on them. Each was logged."""
         self._left_to_operators: set[tuple[str, int]] = set()
         self._vouching = RejoinRelay(fanout, self._now)
-        self._learning = self.LEARNING(database, fanout, ceremonies, lost, self._now, self._attempt)
+        self._learning = Learning(database, fanout, ceremonies, lost, self._now, self._attempt)
         self._wake = asyncio.Event()
         self._certificates: dict[str, CertifiedEpoch] = {}
         self._active: dict[tuple[str, int], float] = {}

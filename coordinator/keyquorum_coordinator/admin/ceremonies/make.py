@@ -137,17 +137,15 @@ class MakeDriver(CeremonyDriver):
 
         try:
             self.acted_on = activated
-            await self._have_committed(certificate)
+            async with self.pacer.step():
+                why_rejected = "it was cancelled, the key has a newer epoch, or the roster has changed"
+                await self.decide(certificate, why_rejected)
             return await self.ask(
                 CeremonyStep.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
             )
         finally:
             for task in first.values():
                 task.cancel()
-
-    async def _have_committed(self, certificate: bytes) -> None:
-        async with self.pacer.step():
-            await self.decide(certificate, "it was cancelled, the key has a newer epoch, or the roster has changed")
 
     def _pass_statements_on(self, certificate: bytes, asked: StepAnswers, total: int) -> None:
         """The operator's client verifies them while the end is stored."""
@@ -166,13 +164,11 @@ class MakeDriver(CeremonyDriver):
 
     def _late(self, asked: StepAnswers) -> dict[str, str]:
         """The custodians that have not activated the epoch, each with its cause. The others must be a quorum."""
-        if self._needs_quorum() and asked.errors and not self.plan.quorum.is_qualified(asked.answers):
+        # If the epoch was committed under an earlier roster, the successors of its signers can never activate it.
+        needs_quorum = self.plan.roster_digest == self.roster.digest
+        if needs_quorum and asked.errors and not self.plan.quorum.is_qualified(asked.answers):
             raise stopped(CeremonyStep.ACTIVATE, asked.errors)
         return {name: f"{error.reason}: {error.message}" for name, error in asked.errors.items()}
-
-    def _needs_quorum(self) -> bool:
-        """If the epoch was decided under an earlier roster, the successors of its signers can never activate it."""
-        return self.plan.roster_digest == self.roster.digest
 
     async def _agree(self) -> tuple[bytes, EpochCertificate]:
         """Take the steps up to the complete certificate. Returns its envelope, signed by all participants, and
@@ -187,9 +183,6 @@ class MakeDriver(CeremonyDriver):
             await asyncio.to_thread(self._blame_signer, carried)
             raise
 
-    def _distant(self, names: Collection[str]) -> CustodianLink | None:
-        return distant(self.links, names)
-
     async def _propose_and_share(self, carried: list[_Carried]) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
         """The answers to *share*, and the digests of the ceremony keys."""
         plan = self.plan
@@ -202,7 +195,7 @@ class MakeDriver(CeremonyDriver):
             return await early.answer(link) or await share(link, [proposed[name].statement for name in self.settled])
 
         invited = self.settled or plan.quorum.ids
-        with contextlib.closing(Ahead(self._distant(invited), invited, partial(share, ahead=True))) as early:
+        with contextlib.closing(Ahead(distant(self.links, invited), invited, partial(share, ahead=True))) as early:
             proposed = await self._propose(early)
             keys = await self._compute(self._keys, proposed, carried)
             self.settled = tuple(sorted(proposed))
@@ -231,7 +224,7 @@ class MakeDriver(CeremonyDriver):
             return await early.answer(link) or await confirm(link, [delivered[name].commitments for name in present])
 
         present = self.settled
-        with contextlib.closing(Ahead(self._distant(present), present, partial(confirm, ahead=True))) as early:
+        with contextlib.closing(Ahead(distant(self.links, present), present, partial(confirm, ahead=True))) as early:
             delivered = parse(
                 CeremonyStep.DELIVER, pb.DeliverResponse, await self._step(CeremonyStep.DELIVER, delivered_by)
             )
@@ -287,9 +280,6 @@ class MakeDriver(CeremonyDriver):
             enough=lambda answers: not settled and self._may_go_on(answers),
         )
         answers = parse(CeremonyStep.PROPOSE, pb.ProposeResponse, asked.answers)
-        older = self.outdated(answers)
-        if older:
-            raise stopped(CeremonyStep.PROPOSE, older)
         went_by, saying = self._went_by(answers)
         # A custodian that was absent refuses the plan once it has read the certificate in the ledger. That stops
         # nothing if all participants say that they have begun without it.

@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import ClassVar, Final
+from typing import Final
 
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
@@ -38,7 +38,6 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
-from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.system.logs import logger
 
 Spared = Callable[[], Awaitable[Collection[str]]]
@@ -64,6 +63,13 @@ FROM keys WHERE key_id = ? AND epoch BETWEEN ? AND ? ORDER BY epoch DESC LIMIT 1
 """
 _LACKING: Final = "SELECT custodian FROM stale_custodians WHERE key_id = ? AND epoch = ? ORDER BY custodian"
 
+_DRIVERS: Final[Mapping[CeremonyKind, type[CeremonyDriver]]] = {
+    CeremonyKind.GENERATE: MakeDriver,
+    CeremonyKind.ROTATE: MakeDriver,
+    CeremonyKind.REPAIR: RebuildDriver,
+    CeremonyKind.REPLACE: RebuildDriver,
+    CeremonyKind.DESTROY: DestroyDriver,
+}
 _log = logger()
 
 
@@ -139,14 +145,6 @@ class CeremonyManager:
     told whether a repair or erasure may be due now.
 
     ``spared`` returns the keys whose ceremonies are not resumed now, because a drill rehearses that."""
-
-    DRIVERS: ClassVar[Mapping[CeremonyKind, type[CeremonyDriver]]] = {
-        CeremonyKind.GENERATE: MakeDriver,
-        CeremonyKind.ROTATE: MakeDriver,
-        CeremonyKind.REPAIR: RebuildDriver,
-        CeremonyKind.REPLACE: RebuildDriver,
-        CeremonyKind.DESTROY: DestroyDriver,
-    }
 
     def __init__(
         self,
@@ -339,9 +337,7 @@ class CeremonyManager:
                 run.error = error
             await asyncio.gather(run.task, return_exceptions=True)
         plan = _stored_plan(row.plan)
-        driver = self.DRIVERS[kind](
-            self._database, self._fanout, plan, row.plan, lambda _: None, self._clock, self.changes
-        )
+        driver = _DRIVERS[kind](self._database, self._fanout, plan, row.plan, lambda _: None, self._clock, self.changes)
         await driver.cancel(error)
         self._on_end(True)
         found = await self._database.read(lambda session: _record(session, ceremony_id))
@@ -371,14 +367,10 @@ class CeremonyManager:
 
     def _open_plan(self, envelope: bytes) -> OrderedPlan:
         roster = self._fanout.roster
-        ordered = self._open_signed(envelope, roster)
+        ordered = open_plan(envelope, roster.operator_identities(), roster.operator_threshold)
         quorum = self._fanout.quorum if ordered.plan.kind in MAKING else ordered.plan.quorum
         check_plan(ordered.plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=quorum)
         return ordered
-
-    @staticmethod
-    def _open_signed(envelope: bytes, roster: Roster) -> OrderedPlan:
-        return open_plan(envelope, roster.operator_identities(), roster.operator_threshold, by_ledger=True)
 
     def _check_same(self, plan: CeremonyPlan, known: bytes) -> None:
         # Compare payloads, not envelopes: signatures are randomised.
@@ -428,7 +420,7 @@ class CeremonyManager:
         return run
 
     async def _drive(self, plan: CeremonyPlan, run: _Run, *, new: bool) -> None:
-        make = self.DRIVERS[plan.kind]
+        make = _DRIVERS[plan.kind]
         log = _log.bind(ceremony=plan.ceremony_id, kind=str(plan.kind), key=plan.key_id, epoch=plan.epoch)
         try:
             # It may have ended since ``resume`` saw it running.

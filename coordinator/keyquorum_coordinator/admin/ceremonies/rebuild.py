@@ -110,12 +110,8 @@ class RebuildDriver(CeremonyDriver):
         plan, certificate = self.plan, propose.certificate
         if plan.target not in asked.answers or self.is_hopeless(asked.errors):
             raise stopped(CeremonyStep.PROPOSE, asked.errors or {plan.target: _not_in_roster(plan.target)})
-        answers = parse(CeremonyStep.PROPOSE, pb.ProposeResponse, asked.answers)
-        older = self.outdated(answers)
-        if plan.target in older:
-            raise stopped(CeremonyStep.PROPOSE, older)
-        agreed = {name: each for name, each in answers.items() if name not in older}
-        self._check_covered(CeremonyStep.PROPOSE, agreed, {**asked.errors, **older})
+        agreed = parse(CeremonyStep.PROPOSE, pb.ProposeResponse, asked.answers)
+        self._check_covered(CeremonyStep.PROPOSE, agreed, asked.errors)
         await self.enter(CeremonyStep.GIVE, present=agreed)
         previous_owners = [name for name in agreed if name != plan.target]
         gifts, failed = await self._gifts(previous_owners, await self._request(propose))

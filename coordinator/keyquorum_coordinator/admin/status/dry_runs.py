@@ -41,7 +41,6 @@ class DryRunClient:
         """The statements about what ``peer`` may know of, NOT VERIFIED. Without a peer, about everything."""
         if peer is not None and peer.role not in ("owner", "operator"):
             return await self._changes.ask(replace(question, outlook=False))
-        self._changes.require_committing_ledger()
         listed = await self._listed.get()
         links = [link for link in self._fanout.links.values() if link.connected]
         for link in links:

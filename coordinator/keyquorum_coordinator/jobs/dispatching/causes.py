@@ -6,7 +6,6 @@ asks the custodians only reports its own error.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Mapping
 from copy import copy
 from enum import StrEnum
@@ -153,8 +152,7 @@ def naming_clock(error: KeyquorumError, now: int) -> KeyquorumError:
     """A worker's report. If it is about a document's dates, it says how wrong the worker's clock is."""
     if error.reason not in (Reason.EXPIRED, Reason.NOT_YET_VALID):
         return error
-    # Workers of earlier releases give their time as a number.
-    its_time = int(error.actual) if re.fullmatch("[0-9]{1,12}", error.actual) else read_moment(error.actual)
+    its_time = read_moment(error.actual)
     if its_time is None or abs(ahead := its_time - now) < _WRONG_CLOCK:
         return error
     shown = copy(error)

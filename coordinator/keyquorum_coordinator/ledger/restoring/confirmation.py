@@ -265,11 +265,8 @@ class NewestLogCheck:
             clamp(found)
             signed = self._open(found.checkpoint, link.id) if found.checkpoint else None
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                refused = from_rpc_error(error, link.id)
-                _log.warning("ledger.no_answer", custodian=link.id, reason=str(refused.reason), message=refused.message)
-                return
-            self._known[link.id] = _Known(connection, now, link.ledger_size, None, (0, 0), not link.restored)
+            refused = from_rpc_error(error, link.id)
+            _log.warning("ledger.no_answer", custodian=link.id, reason=str(refused.reason), message=refused.message)
         except KeyquorumError as error:  # this answer proves nothing
             _log.warning("ledger.invalid_answer", custodian=link.id, reason=str(error.reason), message=error.message)
         else:

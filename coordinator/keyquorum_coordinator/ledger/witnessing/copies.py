@@ -1,9 +1,9 @@
 """Passes copies of new leaves on to the custodians, so that a coordinator that loses leaves can get them back.
 
 This runs in the background and delays no release. Custodians verify each copy against a checkpoint that they accepted.
-They also read every leaf from the first one on, and catch up in this way if they are behind. Custodians of 0.2 only
-keep copies, and those of 0.1 do neither. A custodian of this release keeps the leaves that come with checkpoints by
-itself. It gets copies only once a second, in case it has missed some.
+They also read every leaf from the first one on, and catch up in this way if they are behind.
+A custodian keeps the leaves that come with checkpoints by itself. It gets copies only once a second, in case it has
+missed some.
 """
 
 from __future__ import annotations
@@ -54,23 +54,19 @@ def fit_one_message(leaves: Iterable[bytes]) -> bool:
 
 @dataclass(slots=True)
 class _Progress:
-    """How far one custodian's copies reach. ``end`` is -1 if it keeps none. ``early`` counts copies that reached the
-    custodian before their checkpoint."""
+    """How far one custodian's copies reach. ``early`` counts copies that reached it before their checkpoint."""
 
     connection: int
     end: int
-    read: int | None = None
-    """How many leaves it has read. None if it reads none."""
+    read: int
+    """How many leaves it has read."""
     early: int = 0
     behind: bool = True
-    keeps_tails: bool = False
 
     def wanted(self, size: int) -> int:
         """The next leaf that it needs of a tree of ``size``. ``size`` or more if it needs none."""
-        if self.end < 0:
-            return size
         copied = max(self.end, size - KEPT_LEAVES)
-        return copied if self.read is None else min(copied, self.read)
+        return min(copied, self.read)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +119,7 @@ class Copies:
         progress = self._progress.get(link.id)
         if progress is None or progress.connection != link.connections or progress.behind or progress.early:
             return False
-        return progress.keeps_tails and self._accepted(link) - progress.end <= MAX_TAIL
+        return self._accepted(link) - progress.end <= MAX_TAIL
 
     async def run(self) -> None:
         """Runs until it is cancelled. A custodian that does not answer delays only its own copies."""
@@ -164,12 +160,9 @@ class Copies:
             if progress is None or progress.connection != link.connections:
                 found = await link.ledger_copies.Newest(pb.NewestRequest(log=self._name), timeout=_ANSWER_SECONDS)
                 clamp(found)
-                progress = self._progress[link.id] = _Progress(link.connections, found.end, _read(found))
+                progress = self._progress[link.id] = _Progress(link.connections, found.end, found.read)
             await self._pass_on(link, progress)
         except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-                self._progress[link.id] = _Progress(link.connections, -1)
-                return
             refused = from_rpc_error(error, link.id)
             if progress is None or refused.reason is not Reason.LEDGER_CONFLICT or progress.early >= _EARLY:
                 raise refused from None
@@ -198,8 +191,8 @@ class Copies:
                 clamp(kept)
                 if progress.behind or kept.read < kept.accepted:
                     self._behind(link, kept.read)
-                progress.behind, progress.keeps_tails = kept.read < kept.accepted, kept.keeps_tails
-                progress.end, progress.read, progress.early = kept.end, _read(kept), 0
+                progress.behind = kept.read < kept.accepted
+                progress.end, progress.read, progress.early = kept.end, kept.read, 0
                 # An early segment may have overtaken the one before it. It is then sent again.
                 if progress.wanted(size) <= first and early is None:
                     return
@@ -211,8 +204,7 @@ class Copies:
     async def _send(self, link: CustodianLink, progress: _Progress, first: int, size: int) -> _Sent:
         segment = await self._cut(first, size)
         message = _message(self._name, segment)
-        if progress.read is not None:
-            message.contents.extend(await self._contents(segment.leaves[max(0, progress.read - first) :]))
+        message.contents.extend(await self._contents(segment.leaves[max(0, progress.read - first) :]))
         answer = link.ledger_copies.Keep(message, timeout=_ANSWER_SECONDS)
         return _Sent(first, segment.end, bool(message.contents), answer)
 
@@ -232,10 +224,6 @@ class Copies:
         if self._latest is None or self._latest[0] != (first, end, size):
             self._latest = (first, end, size), await self._sequencer.segment(first, end, size)
         return self._latest[1]
-
-
-def _read(answer: pb.NewestResponse | pb.KeepResponse) -> int | None:
-    return answer.read if answer.HasField("read") else None
 
 
 def _message(log: str, segment: Segment) -> pb.KeepRequest:

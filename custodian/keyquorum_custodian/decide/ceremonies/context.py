@@ -179,12 +179,6 @@ class CeremonyFacts:
         topic = key_topic(key_id)
         return topic.read(self.sources.views().newest.committed(topic)).last
 
-    # -- a cluster without a minimum cluster version has other answers to these (``legacy.ceremonies``)
-    # ------------------------
-
-    def check_terms(self, plan: CeremonyPlan) -> None:
-        """Raises an error for a plan whose certificate some nodes could not read."""
-
     def is_replaced(self, row: EpochRow) -> bool:
         """Return whether a committed epoch has taken the place of this retired one."""
         return self.last_committed(row.key_id) > row.epoch

@@ -50,7 +50,6 @@ async def check_making(facts: CeremonyFacts, plan: CeremonyPlan, signers: Sequen
             actual=plan.suite,
             next_step=error.next_step or "Choose another suite.",
         ) from None
-    facts.check_terms(plan)
     newest = facts.keystore.newest_epoch(plan.key_id)
     _check_number(facts, plan, newest)
     in_ledger = _last_entered(facts, plan.key_id)

@@ -12,9 +12,8 @@ from keyquorum_custodian.server.calls.subjects import subjects
 
 
 def state(node: CustodianNode, question: Question) -> LedgerStatement:
-    """Raises an error whenever this custodian would not cosign, and ``ROSTER`` if the ledger decides nothing."""
+    """Raises an error whenever this custodian would not cosign."""
     changes, witness = node.changes, node.witness
-    node.reader.require_committing_ledger()
     node.restore_state.require_proved()
     witness.require_quiet()
     node.reader.require_complete()

@@ -120,7 +120,7 @@ securityContext: {{ include "keyquorum.podSecurity" . }}
 - --accept={{ .custodian.accept }}
 - --passphrase-file=/etc/keyquorum/passphrase
 {{- if ne .custodian.sealing "passphrase" }}
-- --sealing={{ .custodian.sealing }}
+- --lock={{ .custodian.sealing }}
 - {{ required "set custodian.token" .custodian.token | print "--token=" | quote }}
 - {{ required "set custodian.module" .custodian.module | print "--module=" | quote }}
 {{- end }}

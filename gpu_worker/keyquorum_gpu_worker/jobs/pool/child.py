@@ -52,8 +52,7 @@ def main() -> None:
             os.sched_setaffinity(0, map(int, cpus))
         job_hex, _, roster_hex = sys.stdin.readline().partition(" ")
         job = as_unverified(pb.Job.FromString(bytes.fromhex(job_hex)))
-        # A pool of release 0.2 sends no roster. It can still be running after its packages were upgraded.
-        roster = Roster.parse(bytes.fromhex(roster_hex)) if roster_hex else None
+        roster = Roster.parse(bytes.fromhex(roster_hex))
         run_service(_run(Worker(load_config(Path(directory)), roster), job))
     except KeyquorumError as error:
         logs.logger().warning("job lost", **error.as_dict())
