@@ -63,9 +63,7 @@ _FOUNDATIONS = (
         "Which machine and job is acceptable? Skip the vendors that you do not use",
         "core/attestation core/policy core/job",
     ),
-    Part(
-        "What differs without a minimum cluster version? Begin at `protocol_of`", "core/migration custodian/migration"
-    ),
+    Part("How does the state of releases 0.1 to 0.3 enter the ledger?", "core/migration custodian/migration"),
     Part(
         "What is stored on disk, and who can call the custodian?", "custodian/keystore custodian/node custodian/server"
     ),
@@ -113,7 +111,7 @@ _PROTOCOLS = {
         "verifies that an entry is in a recently cosigned, completely read ledger", "ledger/witness.py:Witness"
     ),
     "OldRevocations": Dependency(
-        "the grants and services that owners revoked outside the ledger", "legacy/revoked_grants.py:RevokedGrants"
+        "the grants and services that owners revoked outside the ledger", "migration/revoked_grants.py:RevokedGrants"
     ),
     "DataEpochs": Dependency(
         "the epoch of a data set's header, if it is still in use", "keys/data_epochs.py:DataEpochFinder"
@@ -149,7 +147,7 @@ _CALLABLES = {
         "the committed changes between two versions", "trust/ledger_documents.py:LedgerDocuments._between"
     ),
     "RevocationChecks.require_known": Dependency(
-        "requires that no list of revocations can be missing", "legacy/older_list.py:OlderList.require_known"
+        "requires that no list of revocations can be missing", "migration/older_list.py:OlderList.require_known"
     ),
     "RevocationChecks.on_revoked": Dependency("revokes the leases of revoked subjects", "release/leases.py:Leases.end"),
     "RosterEntry.voters_of": Dependency("the voters of a roster in the log", "transitions/commits.py:LedgerCommits"),
@@ -176,13 +174,9 @@ _CALLABLES = {
     "CustodianState.require_current": _IS_CURRENT,
     "CustodianState.require_confirmed": Dependency(
         "requires that the ledger contains or has imported an epoch",
-        "legacy/old_epochs.py:OlderEpochs.require_confirmed",
+        "migration/old_epochs.py:OlderEpochs.require_confirmed",
     ),
     "Checks.drill": Dependency("can refuse the release of a canary key in a drill", "canary.py:Canary.at_gate"),
-    "Checks.slots": Dependency(
-        "checks a request for key slots, or refuses it in a cluster without a minimum version",
-        "decide/release/slots.py:check_slots legacy/trust.py:refuse_slots",
-    ),
     "DelegateChecks.own_key": Dependency(
         "the private key that decrypts a workload's token", "keystore/store.py:Keystore.recipient"
     ),

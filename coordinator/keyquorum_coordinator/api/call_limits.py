@@ -26,9 +26,7 @@ class CallLimits(grpc.aio.ServerInterceptor):
     ``each`` is the limit for every role. ``separate`` has the limits of methods that do not count for the role.
     ``require`` is called with each method, and raises an error if it must not run now."""
 
-    def __init__(
-        self, each: int, separate: Mapping[str, int], *, require: Callable[[str], None] = lambda method: None
-    ) -> None:
+    def __init__(self, each: int, separate: Mapping[str, int], *, require: Callable[[str], None]) -> None:
         self._require = require
         self._each = each
         self._separate = separate

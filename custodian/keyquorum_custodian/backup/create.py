@@ -105,9 +105,7 @@ class Snapshot:
         self.ledger_size = sizes.get(log, 0)
         self.history: History | None = None
         if whole and self.roster.cluster_id:  # before the migration, the ledger has no changes
-            self.history = History(
-                LedgerChanges(keystore, log, self.roster.cluster_id), config.directory, self.ledger_size
-            )
+            self.history = History(LedgerChanges(keystore, log, self.roster), config.directory, self.ledger_size)
         self.backed: list[BackedEpoch] = []
         """The epochs that :meth:`records` has returned so far."""
 

@@ -169,8 +169,7 @@ class JointReturn:
         return 0
 
     def _ends_by(self, date: int, backed_up_at: int) -> bool:
-        reader = self._witness.follower
-        has_read_all = reader is not None and reader.read >= self._witness.size
+        has_read_all = self._witness.follower.read >= self._witness.size
         return has_read_all and max(self._changes.time, backed_up_at) <= date
 
     def _restore_lines(self, mark: RestoreRecord) -> Sequence[str]:

@@ -55,14 +55,14 @@ def owner_list(directory: Directory, as_json: Json = False) -> None:
 
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.operator.client import fetch_refused_owners
-    from keyquorum_custodian.trust.owners import Owners
+    from keyquorum_custodian.trust.owners import OwnerFolder
 
     with refusals(as_json):
         config = load_config(directory)
-        files = Owners(config.path(config.owners))
+        files = OwnerFolder(config.path(config.owners))
         rows = [
             {"owner": name, "fingerprint": identity.fingerprint, "canary": files.for_drills(name)}
-            for name, identity in sorted(files.all().items())
+            for name, identity in sorted(files.in_files().items())
         ]
     reasons = asyncio.run(fetch_refused_owners(directory))
     refused = reasons or {}

@@ -27,7 +27,7 @@ from keyquorum_custodian.canary import require_canary
 from keyquorum_custodian.decide.records import ACTIVE, EpochRow
 from keyquorum_custodian.keys.epochs import Falsify, HeldEpoch, hold
 from keyquorum_custodian.ledger.store import ScratchLedgerStore, StoredAlarm
-from keyquorum_custodian.ledger.witness import CheckpointUpdate, Witness
+from keyquorum_custodian.ledger.witness import CheckpointHistory, CheckpointUpdate
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_runtime.waiting import set_within
 
@@ -56,7 +56,13 @@ class Fault:
     """
 
     def __init__(
-        self, kind: FaultKind, key_id: str, drill_id: str, until: float, delay_ms: int, witness: Witness | None
+        self,
+        kind: FaultKind,
+        key_id: str,
+        drill_id: str,
+        until: float,
+        delay_ms: int,
+        witness: CheckpointHistory | None,
     ) -> None:
         self.kind = kind
         self.key_id = key_id
@@ -156,8 +162,8 @@ class CanaryFaults:
     def show(self, drill_id: str, key_id: str, update: CheckpointUpdate) -> StoredAlarm | None:
         """Show this custodian a checkpoint of the drill's log, for *split-view*. Returns the first open alarm, or None.
 
-        Raises ``STATE`` if this drill has no such fault in force. Also raises the errors of :meth:`Witness.update`,
-        unless an alarm is open.
+        Raises ``STATE`` if this drill has no such fault in force. Unless an alarm is open, also raises the
+        errors of :meth:`CheckpointHistory.advance`.
         """
         fault = self.of(key_id)
         if fault is None or fault.drill_id != drill_id or fault.witness is None:
@@ -169,7 +175,7 @@ class CanaryFaults:
             )
         witness = fault.witness
         try:
-            witness.update(update)
+            witness.advance(update)
         except KeyquorumError:
             if not witness.open_alarms:
                 raise
@@ -180,8 +186,8 @@ class CanaryFaults:
             del self._faults[fault.key_id]
         fault.over.set()
 
-    def _scratch_witness(self, kind: FaultKind, log_key: str) -> Witness | None:
-        """A witness for the drill's log, kept in memory only. Its cosignatures do not count anywhere."""
+    def _scratch_witness(self, kind: FaultKind, log_key: str) -> CheckpointHistory | None:
+        """The history of the drill's log, kept in memory only."""
         if kind is not FaultKind.SPLIT_VIEW:
             if log_key:
                 raise _bad("only a split-view fault takes a log key", "no log key", log_key)
@@ -197,7 +203,7 @@ class CanaryFaults:
             )
         cosigner = Cosigner.generate(f"drill/{self._me}")
         trust = LogTrust(log, {}, self._quorum)
-        return Witness(trust, cosigner, ScratchLedgerStore(), self._clock, max_age=MAX_SECONDS, vouchers=None)
+        return CheckpointHistory(trust, cosigner, ScratchLedgerStore(), self._clock)
 
     # -- losing seeds --------------------------------------------------------------------------------------------------
 
@@ -267,7 +273,7 @@ class CanaryFaults:
         return {FaultKind.SILENT: math.inf, FaultKind.SLOW: fault.delay_ms / 1000}.get(fault.kind)
 
     def require_one_history(self, key_id: str) -> None:
-        """Raises the error of :meth:`Witness.require_quiet` if this custodian has proof that the drill's log forked."""
+        """Raises the error of ``require_quiet`` if this custodian has proof that the drill's log forked."""
         fault = self.of(key_id)
         if fault is not None and fault.witness is not None:
             fault.witness.require_quiet()

@@ -63,19 +63,18 @@ _LAST: Final = "SELECT history, time FROM changes WHERE log = ? AND leaf_index <
 class LedgerChanges:
     """The state of one log. Used from one thread. :class:`~keyquorum_custodian.ledger.reader.EntryReader` feeds it.
 
-    ``cluster_id`` is from this custodian's roster. While it is empty, the ledger decides nothing, and has no changes.
+    ``installed`` is the roster that this custodian uses.
     """
 
-    def __init__(self, keystore: Keystore, log: str, cluster_id: str) -> None:
+    def __init__(self, keystore: Keystore, log: str, installed: Roster, committed_size: int = 0) -> None:
         self._keystore = keystore
         self._log = log
-        self.cluster_id = cluster_id
-        self.committed_size = 0
+        self.installed = installed
+        self.cluster_id = installed.cluster_id
+        self.committed_size = committed_size
         """The number of leaves that are read and decided."""
         self.roster: Roster | None = None
         """The newest roster in the ledger, which this custodian may not use yet."""
-        self.installed: Roster | None = None
-        """The roster that this custodian uses."""
         self.history = NO_HISTORY
         self.time = 0
         self.lost_before = lost_before(keystore)
@@ -135,7 +134,7 @@ class LedgerChanges:
     def later_committed_roster(self) -> Roster | None:
         """The decided roster, if it has a higher version than the installed one."""
         newest, installed = self.roster, self.installed
-        if newest is None or installed is None or newest.version <= installed.version:
+        if newest is None or newest.version <= installed.version:
             return None
         decided = self.committed(ROSTER)
         if decided is None or ROSTER.read(decided) <= installed.version:
@@ -152,7 +151,7 @@ class LedgerChanges:
     def needed_roster(self) -> Roster | None:
         """The decided roster, if this custodian must install it to go on serving."""
         decided = self.later_committed_roster()
-        return None if decided is None or self.installed is None or only_adds(self.installed, decided) else decided
+        return None if decided is None or only_adds(self.installed, decided) else decided
 
     def at(self, tag: str, size: int) -> InForce | None:
         """The change that was in force in the first ``size`` leaves."""
@@ -338,7 +337,7 @@ class LedgerChanges:
     @cached_property
     def _earlier_logs(self) -> list[tuple[LedgerChanges, int]]:
         rows = self._keystore.select(_EARLIER, self._log)
-        return [(LedgerChanges(self._keystore, str(log), self.cluster_id), number(decided)) for log, decided in rows]
+        return [(LedgerChanges(self._keystore, str(log), self.installed), number(decided)) for log, decided in rows]
 
     def valid(self, kinds: Collection[str], first: int) -> Iterator[tuple[str, InForce]]:
         """The valid changes of these kinds from leaf ``first`` on, in order, each with its kind. Without ``means``."""

@@ -17,9 +17,11 @@ from keyquorum_core.changes.rules import MAX_CONTENT
 from keyquorum_core.entries.types import ChangeEntry, Run, SuccessorLedgerEntry
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.compact import CompactRange
+from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_core.ledger.tiles import MAX_ENTRY
+from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
@@ -34,7 +36,7 @@ _RECENT: Final = 64
 _RECENT_BYTES: Final = 1 << 17
 
 
-class Transitions(Protocol):
+class Commits(Protocol):
     """The rules for new rosters and logs (:mod:`keyquorum_custodian.transitions.commits`)."""
 
     def begins_with(self, leaf: bytes) -> None: ...
@@ -46,38 +48,47 @@ class Transitions(Protocol):
     def count_committed(self, read: int, accepted: int) -> int: ...
 
 
-class EntryReader:
-    """Follows the witness's log. Used from one thread. ``clock`` returns unix seconds."""
+def open_changes(keystore: Keystore, roster: Roster, now: int) -> LedgerChanges:
+    """The changes in the roster's log, as far as this custodian has read it. Raises ``STORAGE``."""
+    log = log_name(roster.log_key)
+    query = "SELECT decided FROM ledger_reading WHERE log = ?"
+    if not keystore.select(query, log):
+        with keystore.transaction():
+            since = now if keystore.select("SELECT 1 FROM ledgers WHERE log <> ?", log) else 0
+            keystore.change("INSERT INTO ledger_reading VALUES (?, 0, x'', 0, ?, 0)", log, since)
+    ((committed_size,),) = keystore.select(query, log)
+    return LedgerChanges(keystore, log, roster, number(committed_size))
 
-    def __init__(self, keystore: Keystore, witness: Witness, cluster_id: str, clock: Callable[[], float]) -> None:
-        now = int(clock())
+
+class EntryReader:
+    """Follows the witness's log. Used from one thread.
+
+    ``changes`` is from :func:`open_changes`, and ``clock`` returns unix seconds.
+    """
+
+    def __init__(
+        self, keystore: Keystore, witness: Witness, changes: LedgerChanges, commits: Commits, clock: Callable[[], float]
+    ) -> None:
         self._clock = clock
         self._keystore = keystore
         self._witness = witness
-        self._log = witness.log
-        query = "SELECT leaves, hashes, decided, since FROM ledger_reading WHERE log = ?"
-        if not keystore.select(query, self._log):
-            with keystore.transaction():
-                row = self._log, now if keystore.select("SELECT 1 FROM ledgers WHERE log <> ?", self._log) else 0
-                keystore.change("INSERT INTO ledger_reading VALUES (?, 0, x'', 0, ?, 0)", *row)
-        ((read, hashes, decided, since),) = keystore.select(query, self._log)
+        self._commits = commits
+        self._log = changes.log
+        query = "SELECT leaves, hashes, since FROM ledger_reading WHERE log = ?"
+        ((read, hashes, since),) = keystore.select(query, self._log)
         self._tree = CompactRange.restore(0, number(read), _split(hashes))
-        self.changes = LedgerChanges(keystore, self._log, cluster_id)
-        self.changes.committed_size = number(decided)
+        self.changes = changes
         self.rivals = Rivals(keystore, self.changes)
         self._since = number(since)
-        self._opened_at = now
+        self._opened_at = int(clock())
         self._replaced_at = "", 0
         """What :attr:`since` was computed from, and the result."""
         self.runs = Runs(keystore, self._log, self)
         self._recent: deque[tuple[CompactRange, Sequence[bytes]]] = deque(maxlen=_RECENT)
         """The last leaves that were read, each group with the tree before it."""
         self._told = False
-        self.transitions: Transitions | None = None
-        """Nothing is decided without them."""
         self.on_tail: Callable[[int, Sequence[bytes]], None] = lambda first, leaves: None
         """Gets the verified leaves that came with a checkpoint, after the number of the first one."""
-        witness.follower = self
 
     @property
     def read(self) -> int:
@@ -125,18 +136,17 @@ class EntryReader:
                 next_step="Try again. If this repeats, the coordinator lacks a change.",
             )
         # A new log could leave out what the old one had.
-        if self.transitions is not None:
-            was_trusted = self.trusts_log()
-            try:
-                self.transitions.require()
-            finally:
-                # The restrictions that have waited must apply before this custodian serves.
-                if not was_trusted and self.trusts_log():
-                    self._tell()
+        was_trusted = self.trusts_log()
+        try:
+            self._commits.require()
+        finally:
+            # The restrictions that have waited must apply before this custodian serves.
+            if not was_trusted and self.trusts_log():
+                self._tell()
 
     def trusts_log(self) -> bool:
         """Whether undecided changes may have effects that outlast this log. Until then, nothing is released."""
-        return self.transitions is None or self.transitions.trusts_log()
+        return self._commits.trusts_log()
 
     def require_current(self, now: int) -> None:
         """Raises ``LEDGER_UNWITNESSED`` unless this custodian would know of a decided change.
@@ -144,8 +154,6 @@ class EntryReader:
         Whatever gives out seeds, or vouches for a key or an owner, must call this before it reads the state.
         The gate checks the same.
         """
-        if self._witness.vouchers is None:
-            return
         self._witness.require_quiet()
         self.require_complete()
         # The coordinator could cut this custodian off, and use what it believed months ago. Clocks can be set back.
@@ -192,16 +200,13 @@ class EntryReader:
         # With cosignatures from before the installation, the coordinator could make a rival final.
         if self.rivals.is_found():  # check
             return
-        if (decided := self._committed_now()) > self.committed_size:
+        if (decided := self._commits.count_committed(self.read, self._witness.size)) > self.committed_size:
             self._store_committed(decided)
         self._advance_time()
 
-    def _committed_now(self) -> int:
-        return 0 if self.transitions is None else self.transitions.count_committed(self.read, self._witness.size)
-
     def _advance_time(self) -> None:
         # This comes last, so that a crash leaves no current view whose decisions are not stored and carried out.
-        if self._told and self._witness.vouchers is not None:
+        if self._told:
             self._witness.vouchers.advance_proposed(lambda history: self.changes.knows(history, self.committed_size))
 
     def _store_committed(self, decided: int) -> None:
@@ -248,8 +253,8 @@ class EntryReader:
         if not first and leaves and SuccessorLedgerEntry.recognise(leaves[0]) is not None:
             self._since = self._since or self._opened_at
             self._keystore.change("UPDATE ledger_reading SET since = ? WHERE log = ?", self._since, self._log)
-        if not first and self.transitions is not None:
-            self.transitions.begins_with(leaves[0])
+        if not first:
+            self._commits.begins_with(leaves[0])
         for index, leaf in enumerate(leaves, first):
             # No entry bundle can hold it, so auditors could never get the releases beside it.
             if len(leaf) > MAX_ENTRY:

@@ -72,7 +72,7 @@ class Rivals:
             return True
         # It can have read the rival before the installation.
         newest, installed = self._changes.roster, self._changes.installed
-        if newest is None or installed is None or newest.digest == installed.digest:
+        if newest is None or newest.digest == installed.digest:
             return False
         if newest.version > installed.version:
             return self._changes.index_of(installed.digest) is None
@@ -85,7 +85,8 @@ class Rivals:
     @cached_property
     def _own(self) -> dict[int, str]:
         """The digests of the installed roster and its known predecessors, by version."""
-        roster, digests = self._changes.installed, dict[int, str]()
+        roster: Roster | None = self._changes.installed
+        digests = dict[int, str]()
         while roster is not None:
             digests |= {roster.version: roster.digest, roster.version - 1: roster.previous}
             payload = self._keystore.roster_payload(roster.previous)

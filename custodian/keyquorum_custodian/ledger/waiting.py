@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Protocol
 
-from keyquorum_core.changes import waiting
+from keyquorum_core.changes import transfers, waiting
+from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import WAITING_KINDS
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.changes.waiting import Waited
@@ -18,6 +19,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.policy.decision_point import SteadyTime
 from keyquorum_core.times import moment
+from keyquorum_custodian.decide.owners.vouching import TransferVouching
 from keyquorum_custodian.decide.views import Sources
 from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
@@ -31,8 +33,21 @@ _UNVOUCHED: Final = 32
 _WARNED: Final = 4
 
 
+class ReleaseNotices(Protocol):
+    """See :class:`~keyquorum_custodian.trust.data_notices.DataNotices`."""
+
+    def known_signer(self, release: Bulletin) -> str: ...
+
+    def in_words(self, release: Bulletin) -> str: ...
+
+
 class WaitingPeriods:
-    """Used from one thread. A period lasts ``seconds``. ``require_roster`` raises if the roster has ended."""
+    """Used from one thread. A period lasts ``seconds``.
+
+    - ``require_roster``: raises if the roster has expired.
+    - ``vouching``: says whether this custodian may begin, continue and end the period of a transfer.
+    - ``notices``: knows the signers of the notices that release small secrets.
+    """
 
     def __init__(
         self,
@@ -41,8 +56,13 @@ class WaitingPeriods:
         sources: Sources,
         time: SteadyTime,
         seconds: int,
+        *,
         require_roster: Callable[[], None],
+        vouching: TransferVouching,
+        notices: ReleaseNotices,
     ) -> None:
+        self._vouching = vouching
+        self._notices = notices
         self._require_roster = require_roster
         self._keystore = keystore
         self._reader = reader
@@ -59,16 +79,6 @@ class WaitingPeriods:
         """By a known owner's fingerprint: the digests of its releases. The first one stays in memory."""
         self._objections: dict[str, str] = {}
         self._signed: dict[str, bytes] = {}
-        self.to_begin: dict[str, Callable[[Bulletin], None]] = {}
-        """By a change's kind: raises an error while this custodian must not begin to count."""
-        self.to_continue: dict[str, Callable[[Bulletin], None]] = {}
-        """By a change's kind: raises :class:`RefusedError` if the count so far is void."""
-        self.to_end: dict[str, Callable[[Bulletin], None]] = {}
-        """By a change's kind: raises an error while this custodian must not say that the period is over."""
-        self.signer: dict[str, Callable[[Bulletin], str]] = {}
-        """By a change's kind: its signer's fingerprint, or an empty text if that is not the owner that it names."""
-        self.words: dict[str, Callable[[Bulletin], str]] = {}
-        """By a change's kind: the change as a phrase."""
         self._changes.listeners.append(self.follow)
         self._changes.offers.append(self.offers)
 
@@ -102,14 +112,14 @@ class WaitingPeriods:
             self._load(digest)
         since = self._since(digest)
         # After `forget-time`, a count that began while the clock was ahead begins again.
-        if (since is None or since > self._time.now()) and self._passes(self.to_begin, self._open[digest]):
+        if (since is None or since > self._time.now()) and self._passes(self._vouching.check_begin, self._open[digest]):
             with self._keystore.transaction():
                 self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
 
     def _load(self, digest: str) -> None:
         change = self._open[digest] = peek_bulletin(self._changes.content(digest))
         self._queued.pop(digest, None)
-        if change.kind in self.signer and (fingerprint := self.signer[change.kind](change)):
+        if change.kind == Notice.KIND and (fingerprint := self._notices.known_signer(change)):
             self._of_owner.setdefault(fingerprint, OrderedDict())[digest] = None
 
     def _load_first_releases(self) -> None:
@@ -132,7 +142,7 @@ class WaitingPeriods:
             self._queued[digest] = None
 
     def _is_vouched(self, digest: str) -> bool:
-        return self._open[digest].kind in self.to_begin and self._since(digest) is not None
+        return self._open[digest].kind == transfers.KIND and self._since(digest) is not None
 
     def _take_turns(self) -> None:
         for _ in range(min(_OFFERED, len(self._queued))):
@@ -144,8 +154,8 @@ class WaitingPeriods:
         self._catch_up()
         for digest, change in self._open.items():
             try:
-                if change.kind in self.to_continue and self._since(digest) is not None:
-                    self.to_continue[change.kind](change)
+                if change.kind == transfers.KIND and self._since(digest) is not None:
+                    self._vouching.check_continue(change)
             except RefusedError as error:
                 self._objections[digest] = error.message
                 with self._keystore.transaction():
@@ -184,7 +194,7 @@ class WaitingPeriods:
             # Under a later roster, the words so far can be a quorum. Only another word makes the ledger count them.
             if entered is not None and self._changes.after(ROSTER.tag, entered.index) is None:
                 continue
-            if self._passes(self.to_end, self._open[digest]):
+            if self._passes(self._vouching.check_end, self._open[digest]):
                 last = 0 if entered is None else peek_bulletin(entered.content).issued_at
                 date = max(now, last + 1)
                 while not self._has_new_declaration(digest, last):
@@ -242,14 +252,14 @@ class WaitingPeriods:
         return sorted(ends, key=lambda each: (not each[1], not self._is_vouched(each[0]), each[0] not in first))
 
     def _in_words(self, change: Bulletin) -> str:
-        return self.words[change.kind](change) if change.kind in self.words else f"a change of kind {change.kind}"
+        return self._vouching.words(change) if change.kind == transfers.KIND else self._notices.in_words(change)
 
-    def _passes(self, checks: dict[str, Callable[[Bulletin], None]], change: Bulletin) -> bool:
+    def _passes(self, check_transfer: Callable[[Bulletin], None], change: Bulletin) -> bool:
         try:
             # A period that begins while the clock is behind would end early.
             self._time.check()
-            if change.kind in checks:
-                checks[change.kind](change)
+            if change.kind == transfers.KIND:
+                check_transfer(change)
         except KeyquorumError as error:
             if error.reason is Reason.STORAGE:
                 raise

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, override
 
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.transcript import H
@@ -31,7 +31,7 @@ from keyquorum_core.ledger.add_checkpoint import conflict, require_extension
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Cosigner, Cosigners, verify_signature
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, log_name, origin_digest
-from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
+from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_PROOF, verify_consistency, verify_inclusion
 from keyquorum_core.ledger.notes import NoteSignature, SignedNote
 from keyquorum_core.times import duration
@@ -101,69 +101,43 @@ class CheckpointUpdate:
     tail: Tail | None = None
 
 
-class Witness:
-    """One custodian's view of the log. Used from one thread.
+class CheckpointHistory:
+    """The accepted checkpoints of one log, and the alarms about it. Used from one thread.
 
-    - ``trust``: the keys of the log and its witnesses, from the roster. None if the roster names no log; then no leaf
-      can be proved.
+    It neither cosigns nor vouches for a ledger entry, so a drill can use it alone for a log of its own.
+
+    - ``trust``: the keys of the log and its witnesses.
+    - ``cosigner``: this custodian's keys, whose cosignatures reveal a rollback.
     - ``clock``: returns unix seconds.
-    - ``max_age``: seconds for which a quorum's cosignatures vouch for the log.
-    - ``max_decision_age``: the same for a commit quorum (:mod:`keyquorum_custodian.ledger.vouchers`).
-    - ``vouchers``: their class. None for a drill's own log, on which no release depends.
     - ``on_alarm``: called with each new alarm after it is on the disk.
-    - ``may_cosign``: raises an error while this custodian must not cosign. Checkpoints are still accepted then.
 
     Raises ``STORAGE`` if the stored checkpoint does not belong to this log.
     """
 
     def __init__(
         self,
-        trust: LogTrust | None,
+        trust: LogTrust,
         cosigner: Cosigner,
         store: LedgerStore,
         clock: Callable[[], float],
-        *,
-        max_age: int,
-        max_decision_age: int = DECISION_AGE,
-        vouchers: type[Vouchers] | None = Vouchers,
         on_alarm: Callable[[StoredAlarm], None] = lambda alarm: None,
-        may_cosign: Callable[[], None] = lambda: None,
     ) -> None:
         self._trust = trust
-        self._may_cosign = may_cosign
-        self._name = "" if trust is None else log_name(trust.log)
+        self._name = log_name(trust.log)
         self._cosigner = cosigner
         self._store = store
         self._clock = clock
-        self._max_age = max_age
         self._on_alarm = on_alarm
         self._open_alarms: tuple[StoredAlarm, ...] = ()
         self._forgiven = 0
         self._read_alarms()
         self._last = self._restore()
-        self._just_started = True
         self._seen: OrderedDict[int, StoredCheckpoint] = OrderedDict({self._last.size: self._last})
-        self._cosigned = b""
         self._opened: tuple[bytes, SignedCheckpoint] | None = None
-        self._published = 0, b""
-        self._witnessed_at = 0
-        self._vouchers = self._open_vouchers(vouchers, max_decision_age)
-        self.follower: Follower | None = None
-        self.on_vouched: list[Callable[[int, int], None]] = []
-        """Functions to call for each tree that a quorum cosigned, with its size and the time of the cosignatures in
-        unix seconds."""
-
-    def _open_vouchers(self, kind: type[Vouchers] | None, max_age: int) -> Vouchers | None:
-        if self._trust is None or kind is None:
-            return None
-        keys = self._cosigner.keys
-        me = next((name for name, theirs in self._trust.witnesses.items() if tuple(theirs) == keys), "")
-        now = int(self._clock())
-        return kind(self._trust, self._store, self._name, me, max_age=max_age, now=now)
 
     def _restore(self) -> StoredCheckpoint:
-        row = self._store.newest(self._name) if self._trust is not None else None
-        if self._trust is None or row is None:
+        row = self._store.newest(self._name)
+        if row is None:
             # Every log begins with the empty tree, which needs no signature.
             return StoredCheckpoint(0, EMPTY_ROOT, b"")
         try:
@@ -182,11 +156,9 @@ class Witness:
         # After an operator cleared a rollback, older cosignatures of this custodian on larger trees are no new proof.
         self._forgiven = max((alarm.cleared_at or 0 for alarm in alarms if alarm.kind == ROLLBACK), default=0)
 
-    # -- state -----------------------------------------------------------------------------------------------------
-
     @property
     def log(self) -> str:
-        """The name of the log in the keystore; empty without a log."""
+        """The name of the log in the keystore."""
         return self._name
 
     @property
@@ -197,32 +169,6 @@ class Witness:
     @property
     def root(self) -> bytes:
         return self._last.root
-
-    @property
-    def witnessed_at(self) -> int:
-        """Time of the latest known cosignatures of a quorum, in unix seconds; 0 if none came since the start."""
-        return self._witnessed_at
-
-    @property
-    def decided_at(self) -> int:
-        """The time until which enough others have vouched for this view of the log, in unix seconds; 0 without a
-        log."""
-        return self._vouchers.decided_at if self._vouchers is not None else 0
-
-    @property
-    def committed_size(self) -> int:
-        """The number of leaves that a commit quorum is known to have cosigned. No fork can replace them."""
-        return self._vouchers.committed_size(self._last.size) if self._vouchers is not None else 0
-
-    @property
-    def vouchers(self) -> Vouchers | None:
-        """None without a log."""
-        return self._vouchers
-
-    @property
-    def vouched_until(self) -> Mapping[str, int]:
-        """For each other custodian and independent witness, the time until which it has vouched."""
-        return self._vouchers.until if self._vouchers is not None else {}
 
     @property
     def open_alarms(self) -> tuple[StoredAlarm, ...]:
@@ -251,149 +197,12 @@ class Witness:
         self._store.clear_alarm(number, why, int(self._clock()))
         self._read_alarms()
 
-    # -- checkpoints -----------------------------------------------------------------------------------------------
-
-    def update(self, update: CheckpointUpdate) -> None:
-        """Accept a checkpoint, and a quorum's cosignatures if the update has them. Known data is not verified again.
-
-        Raises:
-
-        - :class:`MalformedError`, ``SIGNATURE_MISSING``, ``SIGNATURE``, ``LEDGER_PROOF``, ``STORAGE``
-        - ``LEDGER_ORIGIN``: the checkpoint is from another log, or the roster names no log
-        - ``LEDGER_FORK``, ``LEDGER_ROLLBACK``: this raised an alarm, or an alarm is open
-        - ``LEDGER_CONFLICT``: the proof does not start at the newest accepted checkpoint, whose size is in the details
-        - ``LEDGER_UNWITNESSED``: the cosignatures in ``cosigned`` are not enough; the checkpoint is still accepted
-        """
-        cosigned = None
-        if update.cosigned and update.cosigned != self._cosigned:
-            self.require_quiet()
-            # This must happen before the new checkpoint is accepted, to compare it with the stored state until now.
-            cosigned = self._open(update.cosigned)
-        if self._just_started:
-            self._notice_older_copy(update.vouched)
-        reached = self._advance(update)
-        self._just_started = False
-        if self.follower is not None and update.tail is not None:
-            self.follower.follow(update.tail, reached.size, reached.root)
-        if cosigned is not None:
-            self._take_cosigned(cosigned, update, reached)
-        for each in update.vouched:
-            self._take_vouched(each, reached)
-        if self.follower is not None and (cosigned is not None or update.vouched):
-            self.follower.settle()
-
-    def cosign(self, old_size: int, proof: tuple[bytes, ...], note: bytes) -> tuple[NoteSignature, NoteSignature]:
-        """C2SP ``add-checkpoint``: accept a checkpoint, and cosign it with both keys.
-
-        Raises the errors of :meth:`update`. Also raises ``LEDGER_CONFLICT`` unless ``old_size`` is the newest accepted
-        size.
-        """
-        # With an old backup, this custodian could cosign a second history.
-        self._may_cosign()
-        try:
-            signed = self._open(note)  # verify known checkpoints too: only those that the log signed are cosigned
-        except RefusedError as error:
-            if error.reason is Reason.LEDGER_FORK and old_size != self._last.size:
-                raise conflict(self._last.size, f"a proof from {old_size}") from None  # as C2SP requires
-            raise
-        self.require_quiet()  # after that, so that a fork gets the same answer each time
-        self._accept(old_size, proof, signed, note)
-        # The coordinator could have a change cosigned, and so decided, that this custodian does not obey yet.
-        self._require_read()
-        return self._cosigner.cosign(signed.checkpoint, int(self._clock()))
-
-    def published(self, origin_sha256: str) -> bytes:
-        """The ``checkpoint`` of C2SP tlog-witness: the newest accepted one, cosigned with both keys. It can be up to a
-        minute old.
-
-        Raises ``NOT_FOUND`` for another log or before the first checkpoint, and the errors of :meth:`cosign`.
-        """
-        # Redundant (self._trust is None): without a log no checkpoint is accepted or restored, so there is no note.
-        if self._trust is None or not self._last.note or origin_sha256 != origin_digest(self._trust.log.origin):
-            raise StateError(Reason.NOT_FOUND, "this witness has not cosigned a checkpoint of this log")
-        self._may_cosign()
-        self._require_read()
-        self.require_quiet()
-        now = int(self._clock())
-        if not 0 <= now - self._published[0] < _PUBLISHED_SECONDS:
-            signed = self._open(self._last.note)
-            lines = self._cosigner.cosign(signed.checkpoint, now)
-            self._published = now, bare(signed).with_signatures(*lines).encode()
-        return self._published[1]
-
-    def newest(self, log: str) -> bytes:
-        """The newest accepted checkpoint of a log, for a coordinator that may have an older one. Empty without one.
-
-        ``log`` is the log's name in the keystore. The checkpoint of the roster's log has this custodian's cosignature,
-        unless the custodian must not cosign now.
-        """
-        if log != self._name or not self._last.note:
-            known = self._store.newest(log)
-            return known.note if known is not None else b""
-        signed = self._require_log().open(self._last.note)
-        try:
-            self._may_cosign()
-            self._require_read()
-            self.require_quiet()
-        except KeyquorumError:
-            return bare(signed).encode()
-        return bare(signed).with_signatures(*self._cosigner.cosign(signed.checkpoint, int(self._clock()))).encode()
-
     def root_at(self, size: int) -> bytes:
         """The root of a recently accepted checkpoint. Raises ``LEDGER_CONFLICT`` for another size."""
         seen = self._seen.get(size)
         if seen is None:
             raise conflict(self._last.size, f"a tree of {size}")
         return seen.root
-
-    def serve(self, update: CheckpointUpdate, *, cosign: bool) -> tuple[NoteSignature, ...]:
-        """:meth:`update`. If ``cosign`` is true, also returns both cosignatures on the checkpoint.
-
-        Raises the errors of :meth:`update`, and ``LEDGER_CONFLICT`` to cosign a checkpoint that is older than the
-        newest one.
-        """
-        self.update(update)
-        if not cosign:
-            return ()
-        self._may_cosign()
-        self._require_read()
-        checkpoint = self._open(update.checkpoint).checkpoint
-        # With a new cosignature, a coordinator could show an old tree as the present one.
-        if checkpoint.size < self._last.size:
-            raise conflict(self._last.size, f"a tree of {checkpoint.size}")
-        return self._cosigner.cosign(checkpoint, int(self._clock()))
-
-    def require_shown(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
-        """Check that the log contains ``leaf_hash``, and that others vouched for the log recently (guarantee G3).
-
-        A quorum must have cosigned it in the last ``max_age`` seconds, and a commit quorum in the last
-        ``max_decision_age`` seconds. Raises ``LEDGER_ORIGIN``, ``LEDGER_FORK``, ``LEDGER_CONFLICT`` (this custodian has
-        not accepted the tree), ``LEDGER_PROOF``, ``LEDGER_UNWITNESSED``.
-        """
-        trust = self._require_log()
-        # After a proven fork, a proof of inclusion shows nothing.
-        self.require_quiet()
-        # A coordinator could ask for a release that no auditor will see.
-        self.require_included(leaf_hash, inclusion)
-        # It could withhold a revocation that is in the tree.
-        self._require_read()
-        now = int(self._clock())
-        age = now - self._witnessed_at
-        # It could cut this custodian off, and show it a history of its own. A time in the future means that the clock
-        # was set back.
-        if not -CLOCK_SKEW <= age <= self._max_age:
-            raise RefusedError(
-                Reason.LEDGER_UNWITNESSED,
-                "no quorum of custodians has cosigned the ledger recently",
-                expected=f"cosignatures of the last {duration(self._max_age)} by {trust.quorum.words()}",
-                actual=f"cosignatures that are {duration(age)} old"
-                if self._witnessed_at
-                else "no cosignatures since this custodian started",
-                next_step="Check that a quorum of custodians is running. The coordinator then collects cosignatures.",
-            )
-        if self._vouchers is not None:
-            # Two quorums without a common honest custodian could each follow their own history.
-            self._vouchers.require(now)
 
     def require_included(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
         """Check that an accepted tree contains the leaf. Raises ``LEDGER_CONFLICT``, ``LEDGER_PROOF``."""
@@ -406,23 +215,6 @@ class Witness:
             )
         root = self.root_at(inclusion.size)
         verify_inclusion(leaf_hash, inclusion.index, inclusion.size, inclusion.proof, root)
-
-    # -- inside ----------------------------------------------------------------------------------------------------
-
-    def _require_read(self) -> None:
-        if self.follower is not None:
-            self.follower.require_complete()
-
-    def _require_log(self) -> LogTrust:
-        if self._trust is None:
-            raise RefusedError(
-                Reason.LEDGER_ORIGIN,
-                "the roster names no ledger, so releases cannot be recorded publicly",
-                expected="a roster with a log_key",
-                actual="a roster without it",
-                next_step="Ask the operators to sign a roster with the coordinator's log.vkey.",
-            )
-        return self._trust
 
     def require_quiet(self) -> None:
         """Raises :class:`StateError` (``LEDGER_FORK``) while an alarm is open."""
@@ -437,11 +229,32 @@ class Witness:
                 details={"alarm": first.kind, "evidence": first.evidence.hex()},
             )
 
+    def advance(self, update: CheckpointUpdate) -> StoredCheckpoint:
+        """Accept the update's checkpoint, unless it is already accepted. Raises as :meth:`Witness.update`."""
+        note = update.checkpoint
+        self.require_quiet()
+        if note == self._last.note and note:
+            return self._last
+        signed = self._open(note)
+        known = self._seen.get(signed.checkpoint.size)
+        if known is not None:
+            return known
+        size, root = signed.checkpoint.size, signed.checkpoint.root
+        # Another coordinator has moved this custodian on, so the proof begins too early. The leaves prove the same.
+        overtaken = update.old_size < self._last.size
+        if overtaken and self._has_leaves_for(update, size, root):
+            return self._keep(StoredCheckpoint(size, root, note))
+        return self._accept(update.old_size, update.proof, signed, note)
+
+    def _has_leaves_for(self, update: CheckpointUpdate, size: int, root: bytes) -> bool:
+        """Whether known leaves connect the update's checkpoint with the newest one. This class reads none."""
+        return False
+
     def _open(self, note: bytes) -> SignedCheckpoint:
         """Verify a checkpoint's signatures. Raises an alarm if it proves a fork or rollback."""
         # The same note comes with a release, to be cosigned, and with the cosignatures of the others.
         if self._opened is None or self._opened[0] != note:
-            self._opened = note, self._require_log().open(note)
+            self._opened = note, self._trust.open(note)
         signed = self._opened[1]
         checkpoint = signed.checkpoint
         known = self._seen.get(checkpoint.size)
@@ -457,7 +270,7 @@ class Witness:
         """Keep the evidence if a coordinator shows this custodian, right after its start, that it has cosigned more
         than it knows. That stops nothing: the custodian reads the missing leaves."""
         for each in vouched:
-            signed = self._require_log().open(each.note)
+            signed = self._trust.open(each.note)
             if self._is_forgotten(signed):
                 evidence = H("keyquorum/v1/ledger-alarm", b"older copy", signed.checkpoint.text())
                 now = int(self._clock())
@@ -499,23 +312,6 @@ class Witness:
             details={"alarm": kind, "evidence": evidence.hex()},
         )
 
-    def _advance(self, update: CheckpointUpdate) -> StoredCheckpoint:
-        """Accept the update's checkpoint, unless it is already accepted."""
-        note = update.checkpoint
-        self.require_quiet()
-        if note == self._last.note and note:
-            return self._last
-        signed = self._open(note)
-        known = self._seen.get(signed.checkpoint.size)
-        if known is not None:
-            return known
-        size, root = signed.checkpoint.size, signed.checkpoint.root
-        # Another coordinator has moved this custodian on, so the proof begins too early. The leaves prove the same.
-        overtaken = update.old_size < self._last.size
-        if overtaken and self.follower is not None and self.follower.root_of(size, update.tail) == root:
-            return self._keep(StoredCheckpoint(size, root, note))
-        return self._accept(update.old_size, update.proof, signed, note)
-
     def _accept(
         self, old_size: int, proof: tuple[bytes, ...], signed: SignedCheckpoint, note: bytes
     ) -> StoredCheckpoint:
@@ -535,10 +331,7 @@ class Witness:
                 Reason.MALFORMED, "bad size in a checkpoint", expected=f"0…{MAX_INTEGER}", actual=str(seen.size)
             )
         if seen.size >= self._last.size:
-            now = int(self._clock())
-            self._store.accept(self._name, seen, now)
-            if self._vouchers is not None:
-                self._vouchers.grew(self._last.size, now)
+            self._store.accept(self._name, seen, int(self._clock()))
             self._last = seen
         self._seen[seen.size] = seen
         self._seen.move_to_end(self._last.size)
@@ -546,12 +339,212 @@ class Witness:
             self._seen.popitem(last=False)
         return seen
 
+
+class Witness[Reader: Follower = Follower](CheckpointHistory):
+    """One custodian's view of the cluster's log, which it cosigns and on which its releases depend.
+
+    - ``max_age``: seconds for which a quorum's cosignatures vouch for the log.
+    - ``vouchers``: records until when a commit quorum has vouched for it.
+    - ``open_follower``: creates the reader of the log's leaves. It must not call the witness yet.
+    - ``may_cosign``: raises an error while this custodian must not cosign. Checkpoints are still accepted then.
+    """
+
+    def __init__(
+        self,
+        trust: LogTrust,
+        cosigner: Cosigner,
+        store: LedgerStore,
+        clock: Callable[[], float],
+        *,
+        max_age: int,
+        vouchers: Vouchers,
+        open_follower: Callable[[Witness], Reader],
+        may_cosign: Callable[[], None],
+        on_alarm: Callable[[StoredAlarm], None] = lambda alarm: None,
+    ) -> None:
+        super().__init__(trust, cosigner, store, clock, on_alarm)
+        self._may_cosign = may_cosign
+        self._max_age = max_age
+        self._just_started = True
+        self._cosigned = b""
+        self._published = 0, b""
+        self._witnessed_at = 0
+        self.vouchers = vouchers
+        self.on_vouched: list[Callable[[int, int], None]] = []
+        """Functions to call for each tree that a quorum cosigned, with its size and the time of the cosignatures in
+        unix seconds."""
+        self.follower: Final = open_follower(self)
+
+    @property
+    def witnessed_at(self) -> int:
+        """Time of the latest known cosignatures of a quorum, in unix seconds; 0 if none came since the start."""
+        return self._witnessed_at
+
+    @property
+    def decided_at(self) -> int:
+        """The time until which enough others have vouched for this view of the log, in unix seconds."""
+        return self.vouchers.decided_at
+
+    @property
+    def committed_size(self) -> int:
+        """The number of leaves that a commit quorum is known to have cosigned. No fork can replace them."""
+        return self.vouchers.committed_size(self._last.size)
+
+    @property
+    def vouched_until(self) -> Mapping[str, int]:
+        """For each other custodian and independent witness, the time until which it has vouched."""
+        return self.vouchers.until
+
+    def update(self, update: CheckpointUpdate) -> None:
+        """Accept a checkpoint, and a quorum's cosignatures if the update has them. Known data is not verified again.
+
+        Raises:
+
+        - :class:`MalformedError`, ``SIGNATURE_MISSING``, ``SIGNATURE``, ``LEDGER_PROOF``, ``STORAGE``
+        - ``LEDGER_ORIGIN``: the checkpoint is from another log
+        - ``LEDGER_FORK``, ``LEDGER_ROLLBACK``: this raised an alarm, or an alarm is open
+        - ``LEDGER_CONFLICT``: the proof does not start at the newest accepted checkpoint, whose size is in the details
+        - ``LEDGER_UNWITNESSED``: the cosignatures in ``cosigned`` are not enough; the checkpoint is still accepted
+        """
+        cosigned = None
+        if update.cosigned and update.cosigned != self._cosigned:
+            self.require_quiet()
+            # This must happen before the new checkpoint is accepted, to compare it with the stored state until now.
+            cosigned = self._open(update.cosigned)
+        if self._just_started:
+            self._notice_older_copy(update.vouched)
+        reached = self.advance(update)
+        self._just_started = False
+        if update.tail is not None:
+            self.follower.follow(update.tail, reached.size, reached.root)
+        if cosigned is not None:
+            self._take_cosigned(cosigned, update, reached)
+        for each in update.vouched:
+            self._take_vouched(each, reached)
+        if cosigned is not None or update.vouched:
+            self.follower.settle()
+
+    def cosign(self, old_size: int, proof: tuple[bytes, ...], note: bytes) -> tuple[NoteSignature, NoteSignature]:
+        """C2SP ``add-checkpoint``: accept a checkpoint, and cosign it with both keys.
+
+        Raises the errors of :meth:`update`. Also raises ``LEDGER_CONFLICT`` unless ``old_size`` is the newest accepted
+        size.
+        """
+        # With an old backup, this custodian could cosign a second history.
+        self._may_cosign()
+        try:
+            signed = self._open(note)  # verify known checkpoints too: only those that the log signed are cosigned
+        except RefusedError as error:
+            if error.reason is Reason.LEDGER_FORK and old_size != self._last.size:
+                raise conflict(self._last.size, f"a proof from {old_size}") from None  # as C2SP requires
+            raise
+        self.require_quiet()  # after that, so that a fork gets the same answer each time
+        self._accept(old_size, proof, signed, note)
+        # The coordinator could have a change cosigned, and so decided, that this custodian does not obey yet.
+        self.follower.require_complete()
+        return self._cosigner.cosign(signed.checkpoint, int(self._clock()))
+
+    def published(self, origin_sha256: str) -> bytes:
+        """The ``checkpoint`` of C2SP tlog-witness: the newest accepted one, cosigned with both keys. It can be up to a
+        minute old.
+
+        Raises ``NOT_FOUND`` for another log or before the first checkpoint, and the errors of :meth:`cosign`.
+        """
+        if not self._last.note or origin_sha256 != origin_digest(self._trust.log.origin):
+            raise StateError(Reason.NOT_FOUND, "this witness has not cosigned a checkpoint of this log")
+        self._may_cosign()
+        self.follower.require_complete()
+        self.require_quiet()
+        now = int(self._clock())
+        if not 0 <= now - self._published[0] < _PUBLISHED_SECONDS:
+            signed = self._open(self._last.note)
+            lines = self._cosigner.cosign(signed.checkpoint, now)
+            self._published = now, bare(signed).with_signatures(*lines).encode()
+        return self._published[1]
+
+    def newest(self, log: str) -> bytes:
+        """The newest accepted checkpoint of a log, for a coordinator that may have an older one. Empty without one.
+
+        ``log`` is the log's name in the keystore. The checkpoint of the roster's log has this custodian's cosignature,
+        unless the custodian must not cosign now.
+        """
+        if log != self._name or not self._last.note:
+            known = self._store.newest(log)
+            return known.note if known is not None else b""
+        signed = self._trust.open(self._last.note)
+        try:
+            self._may_cosign()
+            self.follower.require_complete()
+            self.require_quiet()
+        except KeyquorumError:
+            return bare(signed).encode()
+        return bare(signed).with_signatures(*self._cosigner.cosign(signed.checkpoint, int(self._clock()))).encode()
+
+    def serve(self, update: CheckpointUpdate, *, cosign: bool) -> tuple[NoteSignature, ...]:
+        """:meth:`update`. If ``cosign`` is true, also returns both cosignatures on the checkpoint.
+
+        Raises the errors of :meth:`update`, and ``LEDGER_CONFLICT`` to cosign a checkpoint that is older than the
+        newest one.
+        """
+        self.update(update)
+        if not cosign:
+            return ()
+        self._may_cosign()
+        self.follower.require_complete()
+        checkpoint = self._open(update.checkpoint).checkpoint
+        # With a new cosignature, a coordinator could show an old tree as the present one.
+        if checkpoint.size < self._last.size:
+            raise conflict(self._last.size, f"a tree of {checkpoint.size}")
+        return self._cosigner.cosign(checkpoint, int(self._clock()))
+
+    def require_shown(self, leaf_hash: bytes, inclusion: Inclusion) -> None:
+        """Check that the log contains ``leaf_hash``, and that others vouched for the log recently (guarantee G3).
+
+        A quorum must have cosigned it in the last ``max_age`` seconds, and a commit quorum in the last
+        ``max_decision_age`` seconds. Raises ``LEDGER_ORIGIN``, ``LEDGER_FORK``, ``LEDGER_CONFLICT`` (this custodian has
+        not accepted the tree), ``LEDGER_PROOF``, ``LEDGER_UNWITNESSED``.
+        """
+        # After a proven fork, a proof of inclusion shows nothing.
+        self.require_quiet()
+        # A coordinator could ask for a release that no auditor will see.
+        self.require_included(leaf_hash, inclusion)
+        # It could withhold a revocation that is in the tree.
+        self.follower.require_complete()
+        now = int(self._clock())
+        age = now - self._witnessed_at
+        # It could cut this custodian off, and show it a history of its own. A time in the future means that the clock
+        # was set back.
+        if not -CLOCK_SKEW <= age <= self._max_age:
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                "no quorum of custodians has cosigned the ledger recently",
+                expected=f"cosignatures of the last {duration(self._max_age)} by {self._trust.quorum.words()}",
+                actual=f"cosignatures that are {duration(age)} old"
+                if self._witnessed_at
+                else "no cosignatures since this custodian started",
+                next_step="Check that a quorum of custodians is running. The coordinator then collects cosignatures.",
+            )
+        # Two quorums without a common honest custodian could each follow their own history.
+        self.vouchers.require(now)
+
+    @override
+    def _has_leaves_for(self, update: CheckpointUpdate, size: int, root: bytes) -> bool:
+        return self.follower.root_of(size, update.tail) == root
+
+    @override
+    def _keep(self, seen: StoredCheckpoint) -> StoredCheckpoint:
+        size_before = self._last.size
+        super()._keep(seen)
+        if seen.size >= size_before:
+            self.vouchers.grew(size_before, int(self._clock()))
+        return seen
+
     def _take_cosigned(self, cosigned: SignedCheckpoint, update: CheckpointUpdate, reached: StoredCheckpoint) -> None:
         """Check and record a quorum's cosignatures on an earlier checkpoint of this custodian's history."""
         now = int(self._clock())
         seen = self._take(cosigned, update.cosigned_proof, reached, now)
         try:
-            vouched = self._require_log().judge(cosigned, seen, now=now, oldest=now - self._max_age)
+            vouched = self._trust.judge(cosigned, seen, now=now, oldest=now - self._max_age)
         except RefusedError as error:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED, error.message, expected=error.expected, actual=error.actual
@@ -578,9 +571,8 @@ class Witness:
             verify_consistency(checkpoint.size, checkpoint.root, reached.size, reached.root, proof)
         elif known.root != checkpoint.root:  # the update itself has another root for this size
             self._alarm(FORK, known, cosigned)
-        seen = self._require_log().look(cosigned, now=now, oldest=now - self._max_age)
-        if self._vouchers is not None:
-            self._vouchers.take({**seen.stale, **seen.current}, checkpoint.size, self._last.size, now)
+        seen = self._trust.look(cosigned, now=now, oldest=now - self._max_age)
+        self.vouchers.take({**seen.stale, **seen.current}, checkpoint.size, self._last.size, now)
         return seen
 
 

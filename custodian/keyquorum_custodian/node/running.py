@@ -88,7 +88,7 @@ class CustodianNode(CustodianParts):
         found = self.waiting.warnings() + self.consents.warnings() + self.witness.warnings()
         found += self.restoration.warnings()
         found += self.reader.rivals.warnings() or self.rosters.warnings(self.current_until)
-        found += self.decisions.warnings() if self.decisions else []
+        found += self.commits.warnings()
         # Owners see these warnings too, so this one does not say who is listed.
         return found + ([INEFFECTIVE_WARNING] if self.ineffective_entries.sentences() else [])
 
@@ -123,8 +123,6 @@ def _warnings_of(node: CustodianNode) -> list[str]:
         out.append(
             f"NEW KEYS ARE READY: this custodian uses them as soon as the roster names them; fingerprint {fingerprint}"
         )
-    if node.roster.log_key is None:
-        out.append("the roster names no ledger, so this custodian releases nothing")
     if (problem := node.keystore.problem) is not None:
         out.append(f"KEYS CANNOT BE RELEASED: {problem}")
     out += tls_warnings(node.config, node.roster, node.tls_identity, int(node.clock()))
@@ -195,9 +193,9 @@ def _of_witness(node: CustodianNode) -> list[str]:
         for alarm in node.witness.open_alarms
     ]
     now, half = int(node.clock()), node.config.max_decision_age // 2
-    if node.witness.log and now - node.witness.decided_at > half and node.changes.needed_roster() is None:
+    if now - node.witness.decided_at > half and node.changes.needed_roster() is None:
         late = sorted(name for name, until in node.witness.vouched_until.items() if now - until > half)
-        late = late or (node.witness.vouchers.behind() if node.witness.vouchers else [])
+        late = late or node.vouchers.behind()
         since = f"for {duration(now - node.witness.decided_at)}" if node.witness.decided_at else "so far"
         out.append(
             f"{since} too few custodians or witnesses have cosigned this view of"

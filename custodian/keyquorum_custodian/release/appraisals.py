@@ -47,9 +47,9 @@ class Appraisals:
         windows: Windows,
         keystore: Keystore,
         tpms: Tpms,
-        services: Sequence[AttestationService] = (),
-        collateral: KeptCollateral | None = None,
-        policy_digest: Callable[[], str] = str,
+        services: Sequence[AttestationService],
+        collateral: KeptCollateral,
+        policy_digest: Callable[[], str],
     ) -> None:
         self._collateral = collateral
         self._services = services
@@ -105,8 +105,6 @@ class Appraisals:
 
     def _compare_with_collateral(self, views: Views, document: bytes, digest: bytes, now: int) -> None:
         """Once for each bundle, and again when an exception ends, or one of the bundle's files begins."""
-        if self._collateral is None:
-            return
         # Another thread replaces the bundle, and then its digest. In this order, no new bundle counts as compared.
         bundle_digest = self._collateral.digest
         bundle = self._collateral.bundle

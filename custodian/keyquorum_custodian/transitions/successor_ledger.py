@@ -74,7 +74,7 @@ class SuccessorLedger:
                 keystore.change("INSERT INTO accepted_logs VALUES (?, NULL, 0)", changes.log)
         ((own_rank,),) = keystore.select(query, changes.log)
         log, earlier_rank = next(iter(keystore.select(_EARLIER, changes.log)), ("", 0))
-        self.earlier = LedgerChanges(keystore, str(log), changes.cluster_id) if log else None
+        self.earlier = LedgerChanges(keystore, str(log), changes.installed) if log else None
         """The state of the log before this one."""
         for (committed,) in keystore.select("SELECT decided FROM ledger_reading WHERE log = ?", log):
             if self.earlier is not None:
@@ -90,7 +90,7 @@ class SuccessorLedger:
     def earlier_roster(self) -> InForce | None:
         """Return the last roster that was committed before this log. A log in between may have committed none."""
         for log, committed in self._keystore.select(_COMMITTED, self._changes.log):
-            earlier = LedgerChanges(self._keystore, str(log), self._changes.cluster_id)
+            earlier = LedgerChanges(self._keystore, str(log), self._changes.installed)
             if (roster := earlier.at(ROSTER.tag, number(committed))) is not None:
                 return roster
         return None
@@ -146,7 +146,7 @@ class SuccessorLedger:
     def _has_old_origin(self) -> bool:
         installed = self._changes.installed
         origins = {blob(note).partition(b"\n")[0] for (note,) in self._keystore.select(_COSIGNED, self._changes.log)}
-        return installed is None or installed.log_key is None or installed.log_key.origin.encode() in origins
+        return installed.log_key is None or installed.log_key.origin.encode() in origins
 
     def _refuse(self, problem: str) -> NoReturn:
         """Refuse the log in a way that no approval overrides.

@@ -88,16 +88,16 @@ class Bulletins:
         threshold: int,
         keystore: Keystore,
         clock: Callable[[], float],
-        own_signers: Mapping[str, Operators] | None = None,
-        cluster_id: str = "",
-        in_ledger: Callable[[str], str] = lambda _: "",
+        own_signers: Mapping[str, Operators],
+        cluster_id: str,
+        in_ledger: Callable[[str], str],
     ) -> None:
         self._in_ledger = in_ledger
         self._cluster_id = cluster_id
         self._cluster = cluster
         self._keystore = keystore
         self._clock = clock
-        signers = defaultdict(lambda: Operators(threshold, operators), own_signers or {})
+        signers = defaultdict(lambda: Operators(threshold, operators), own_signers)
         self._slots = {
             kind.name: _Slot(Versions(kind, signers[kind.name], str(folder / f"{kind.name}.json"))) for kind in kinds
         }

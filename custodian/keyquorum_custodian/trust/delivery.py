@@ -24,7 +24,7 @@ from keyquorum_custodian.config import CustodianConfig, load_config
 from keyquorum_custodian.trust.awaited_owners import ADDED
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.holders import RequestIdentities
-from keyquorum_custodian.trust.owners import Owners, add_owner
+from keyquorum_custodian.trust.owners import OwnerFolder, add_owner
 from keyquorum_custodian.trust.review import BOARD, DocumentReview
 from keyquorum_runtime.disk.file_stamps import Stamp, stamp_of
 from keyquorum_runtime.joining.install import content_of, install_roster, replaces
@@ -177,7 +177,7 @@ class DocumentDelivery:
         gone = sorted(each for each in listed_owners(members.body) if not (folder / f"{each[0]}.json").exists())
         # The coordinator could withhold a request until the backup is made.
         gone = [each for each in gone if copied is None or each[1] in copied]
-        added = {*Owners(folder).requests().values(), *(digest for _, digest in gone)}
+        added = {*OwnerFolder(folder).requests().values(), *(digest for _, digest in gone)}
         self._memory.note(**{ADDED: json.dumps(sorted(added)).encode()})
         for name, _ in gone:
             logger().warning("a listed owner's file is gone, so only `owner add` adds it", owner=name)
@@ -194,7 +194,7 @@ class DocumentDelivery:
         # By the digest of the request: the files of release 0.2, which do not name it.
         unnamed: dict[str, str] = json.loads(self._memory.get("owners") or "{}")
         added = listed.intersection(json.loads(self._memory.get(ADDED) or "[]"))
-        for digest, name in (*unnamed.items(), *((d, name) for name, d in Owners(folder).requests().items())):
+        for digest, name in (*unnamed.items(), *((d, name) for name, d in OwnerFolder(folder).requests().items())):
             if (name, digest) not in owners:
                 (folder / f"{name}.json").unlink(missing_ok=True)
             elif not (folder / f"{name}.json").exists():

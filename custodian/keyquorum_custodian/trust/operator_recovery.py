@@ -167,9 +167,7 @@ class OperatorRecovery:
         return merge([envelope, signed], "roster", max_bytes=2 * MAX_ROSTER)
 
     def _require_no_veto(self, current: Roster) -> None:
-        if current.log_key is None:
-            return
-        newest = LedgerChanges(self._keystore, log_name(current.log_key), current.cluster_id).roster
+        newest = LedgerChanges(self._keystore, log_name(current.log_key), current).roster
         # The present operators have signed it, so they have not lost their keys.
         if newest is not None and newest.version > current.version:
             raise RefusedError(

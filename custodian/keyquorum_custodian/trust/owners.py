@@ -43,26 +43,16 @@ def _identity(fields: Fields, name: str) -> PublicIdentity:
     return PublicIdentity.from_bytes(raw)
 
 
-class Owners:
-    """The owners in a folder. The files are read again after each change. An unreadable file affects only its own
-    owner.
+class OwnerFolder:
+    """The owners' files, whether or not their owners still count. They are read again after each change. An unreadable
+    file affects only its own owner.
 
     If a file is added, removed or renamed, the folder's stamp changes. If a file is rewritten in place, only its own
     stamp changes. A check for one owner therefore takes two ``stat`` calls, for the folder and for the owner's file, no
     matter how many owners there are.
-
-    ``require_listed`` gets an owner's name and the digest of its request. It raises unless the members list both.
-    ``require_not_removed`` does this job for a file that names no request, and gets its identity.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        require_listed: Callable[[str, str], None] = lambda name, request: None,
-        require_not_removed: Callable[[str, PublicIdentity], None] = lambda name, identity: None,
-    ) -> None:
-        self._require_listed = require_listed
-        self._require_not_removed = require_not_removed
+    def __init__(self, folder: Path) -> None:
         self._requests: dict[str, str] = {}
         self._folder, self._folder_text = folder, str(folder)
         self._folder_stamp: Stamp | None = None
@@ -76,38 +66,29 @@ class Owners:
         """The files that could not be read at the last look, each with its problem."""
         return self._broken
 
-    def all(self) -> Mapping[str, PublicIdentity]:
-        """The owners' identities by name. Raises ``STORAGE`` if the folder cannot be read, and ``TOO_LARGE`` if there
-        are too many owners."""
-        self._refresh(tuple(self._stamps))
-        return {name: identity for name, identity in self._identities.items() if self._counts(name)}
-
     def requests(self) -> Mapping[str, str]:
-        """For each owner whose file is from the board, the digest of its request. Raises like :meth:`all`."""
+        """For each owner whose file is from the board, the digest of its request. Raises like :meth:`in_files`."""
         self._refresh(tuple(self._stamps))
         return self._requests
 
     def by_hand(self) -> Mapping[str, PublicIdentity]:
-        """The owners whose files name no request, also those that no longer count. Raises like :meth:`all`."""
+        """The owners whose files name no request, also those that no longer count. Raises like :meth:`in_files`."""
         from_board = self.requests()
         return {name: identity for name, identity in self._identities.items() if name not in from_board}
 
-    def ended(self) -> list[str]:
-        """Those of them that no longer count, according to the last look at the files."""
-        return sorted(name for name in self._identities if name not in self._requests and not self._counts(name))
-
     def without_file(self, listed: frozenset[tuple[str, str]]) -> frozenset[tuple[str, str]]:
-        """Of these names and requests, those with no file from that request. Raises like :meth:`all`."""
+        """Of these names and requests, those with no file from that request. Raises like :meth:`in_files`."""
         self._refresh(tuple(name for name, _ in listed))
         return frozenset((name, request) for name, request in listed if self._requests.get(name) != request)
 
     def in_files(self) -> Mapping[str, PublicIdentity]:
-        """As :meth:`all`, with the owners that no longer count."""
+        """The identities by name. Raises ``STORAGE`` if the folder cannot be read, and ``TOO_LARGE`` if there are too
+        many owners."""
         self._refresh(tuple(self._stamps))
         return self._identities
 
     def in_file(self, name: str) -> PublicIdentity | None:
-        """The identity in this owner's file, also if it no longer counts. Raises like :meth:`all`."""
+        """The identity in this owner's file, also if it no longer counts. Raises like :meth:`in_files`."""
         self._refresh((name,))
         return self._identities.get(name)
 
@@ -119,20 +100,6 @@ class Owners:
         """The digest of this owner's request, according to the last look at the files. Empty unless its file is from
         the board."""
         return self._requests.get(name, "")
-
-    def _counts(self, name: str) -> bool:
-        try:
-            self._require_standing(name)
-        except KeyquorumError:
-            return False
-        return True
-
-    def _require_standing(self, name: str) -> None:
-        # The coordinator can keep a file alive by withholding the board. The list of members decides.
-        if name in self._requests:
-            self._require_listed(name, self._requests[name])
-        else:
-            self._require_not_removed(name, self._identities[name])
 
     def _refresh(self, looked_at: tuple[str, ...]) -> None:
         """Read all files again if the folder has changed, or the file of an owner in ``looked_at``."""
@@ -189,6 +156,29 @@ class Owners:
         """Whether this owner gets only canary keys, according to the last look at the files."""
         return name in self._canary
 
+
+class Owners(OwnerFolder):
+    """The owners in a folder that the operators' list of members still admits.
+
+    ``require_listed`` gets an owner's name and the digest of its request. It raises unless the members list both.
+    ``require_not_removed`` does this job for a file that names no request, and gets its identity.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        require_listed: Callable[[str, str], None],
+        require_not_removed: Callable[[str, PublicIdentity], None],
+    ) -> None:
+        super().__init__(folder)
+        self._require_listed = require_listed
+        self._require_not_removed = require_not_removed
+
+    def all(self) -> Mapping[str, PublicIdentity]:
+        """The identities of the owners that count, by name. Raises like :meth:`in_files`."""
+        self._refresh(tuple(self._stamps))
+        return {name: identity for name, identity in self._identities.items() if self._counts(name)}
+
     def identity(self, name: str) -> PublicIdentity:
         """An owner's identity. Raises :class:`RefusedError` (``UNKNOWN_OWNER``), and as ``require_listed``."""
         self._refresh((name,))
@@ -213,6 +203,24 @@ class Owners:
             )
         self._require_standing(name)
         return found
+
+    def ended(self) -> list[str]:
+        """The owners added by hand that no longer count, according to the last look at the files."""
+        return sorted(name for name in self._identities if name not in self._requests and not self._counts(name))
+
+    def _counts(self, name: str) -> bool:
+        try:
+            self._require_standing(name)
+        except KeyquorumError:
+            return False
+        return True
+
+    def _require_standing(self, name: str) -> None:
+        # The coordinator can keep a file alive by withholding the board. The list of members decides.
+        if name in self._requests:
+            self._require_listed(name, self._requests[name])
+        else:
+            self._require_not_removed(name, self._identities[name])
 
 
 def _read_owner(path: Path) -> tuple[PublicIdentity, bool, str]:
@@ -249,8 +257,8 @@ def add_owner(
     fields.done()
     if role != "owner":
         raise RefusedError(Reason.ROLE, "this is not the file of an owner", expected="role owner", actual=role)
-    owners = Owners(folder)
-    known = owners.all().get(name)
+    owners = OwnerFolder(folder)
+    known = owners.in_files().get(name)
     if known is not None and known != identity:
         raise StateError(
             Reason.EXISTS,

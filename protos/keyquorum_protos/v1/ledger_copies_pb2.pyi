@@ -151,7 +151,7 @@ class KeepResponse(_message.Message):
     accepted: _builtins.int
     """The size of its newest checkpoint."""
     keeps_tails: _builtins.bool
-    """It also keeps the leaves that come with checkpoints, so that it needs copies only if it misses some."""
+    """Always true. Without it, coordinators of release 0.5 send copies of the leaves that came with checkpoints."""
     def __init__(
         self,
         *,

@@ -239,7 +239,7 @@ class Custodians:
             Keystore(Path(), self._me, database, AESGCM(SEED)),
             cluster.after if disk.log else cluster.before,
         )
-        changes, epochs = LedgerChanges(store, "log", roster.cluster_id), EpochsInUse(store)
+        changes, epochs = LedgerChanges(store, "log", roster), EpochsInUse(store)
         changes.committed_size = disk.decided * _LEAVES
         for row in store.epochs():
             epoch = self._epoch_of(row)

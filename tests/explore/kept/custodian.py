@@ -94,7 +94,7 @@ class Custodian:
 
     def start(self) -> None:
         """Forget all that is not on the disk."""
-        logs = [LedgerChanges(self.disk, str(number), FIRST.cluster_id) for number in range(len(self.sizes))]
+        logs = [LedgerChanges(self.disk, str(number), FIRST) for number in range(len(self.sizes))]
         for log, (_, decided) in zip(logs, self.sizes, strict=True):
             log.committed_size = decided
         self.changes = logs.pop()

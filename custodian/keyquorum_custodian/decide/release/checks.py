@@ -95,7 +95,6 @@ class Checks:
     data_sets: DataSets
     runs: RunRule
     drill: Callable[[Epoch], object]
-    slots: Callable[..., None] = check_slots
     opened_keys: OpenedKeys = field(default_factory=OpenedKeys)
     _manifests: Cache[bytes, VerifiedRequest] = field(default_factory=lambda: Cache(_CACHED_MANIFESTS))
 
@@ -299,7 +298,7 @@ class Checks:
         if isinstance(signed, KeyRequest) and signed.slots:
             # Anyone who may ask for slots could ask under any epoch that was ever used.
             seeds = len(case.epoch.indices)
-            self.control.require(lambda names: self.slots(names, signed, seeds, with_data=bool(case.request.data)))
+            self.control.require(lambda names: check_slots(names, signed, seeds, with_data=bool(case.request.data)))
 
     def _check_recipient(self, case: _Case) -> None:
         """The recipient may get the share.
