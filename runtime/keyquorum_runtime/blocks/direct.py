@@ -9,7 +9,8 @@ from typing import Final, Self
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.blocks.buffers import Buffers
-from keyquorum_runtime.blocks.signed_urls import Pieces, StoreConnection
+from keyquorum_runtime.blocks.signed_urls import StoreConnection
+from keyquorum_runtime.web.connection import Pieces
 
 BLOCK_SECONDS: Final = 900.0
 DETOUR_SECONDS: Final = 60.0

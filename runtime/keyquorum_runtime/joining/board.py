@@ -21,6 +21,7 @@ from keyquorum_protos.v1.board_pb2_grpc import BoardStub
 from keyquorum_runtime.rpc.errors import KEEP_TLS, from_rpc_error
 from keyquorum_runtime.tls.dialing import channel_target, name_proxy, proxy_for
 from keyquorum_runtime.tls.pairs import dns_name
+from keyquorum_runtime.web.connection import open_socket
 from keyquorum_runtime.web.route import Route
 
 BOARD_NAME: Final = ("any", "coordinator", "board")
@@ -106,7 +107,7 @@ class BoardClient:
         context.set_alpn_protocols(["h2"])
         try:
             with (
-                route.open_socket(self._seconds) as plain,
+                open_socket(route, self._seconds) as plain,
                 # A load balancer can choose the server by this name.
                 context.wrap_socket(plain, server_hostname=dns_name(*BOARD_NAME)) as connection,
             ):

@@ -38,41 +38,66 @@ def may_pass(error: KeyquorumError) -> bool:
 
 
 class Backoff:
-    """Waits between attempts until ``seconds`` have passed without success.
+    """The pauses between attempts. They start at ``first`` seconds, and grow by ``factor`` up to ``longest``.
 
-    With ``until``, it also waits until that unix time, and only :meth:`reset` counts as a success. Without ``until``, a
-    long time without a failure also counts as a success.
-
-    The first wait is 0.1 s. It then doubles up to ``longest`` seconds. Each wait varies at random, so that callers do
-    not all come back at the same time.
+    :meth:`wait` gives up after ``retries`` pauses, or when ``seconds`` have passed without success. With ``until``, it
+    also waits until that unix time, and only :meth:`reset` counts as a success. Without ``until``, a long time without
+    a failure also counts as a success.
     """
 
-    def __init__(self, seconds: float, *, until: float | None = None, longest: float = 5.0) -> None:
+    def __init__(
+        self,
+        seconds: float = math.inf,
+        *,
+        until: float | None = None,
+        retries: float = math.inf,
+        first: float = 0.1,
+        longest: float = 5.0,
+        factor: float = 2.0,
+    ) -> None:
         self._seconds = seconds
         self._until = None if until is None else time.monotonic() + until - time.time()
+        self._retries = retries
+        self._first = first
         self._longest = longest
+        self._factor = factor
         self.reset()
 
+    @staticmethod
+    def within(seconds: float, *, first: float = 0.1, longest: float = 5.0) -> Backoff:
+        """A backoff that gives up ``seconds`` from now, however long the attempts take."""
+        return Backoff(0.0, until=time.time() + seconds, first=first, longest=longest)
+
     def reset(self) -> None:
-        """Start again with the shortest wait. Call this after a success."""
-        self._delay = 0.1
+        """Start again with the shortest pause. Call this after a success."""
+        self.pauses = 0
+        """How many pauses there were since the last success."""
+        self._delay = self._first
         self._deadline = 0.0
         self._last = -math.inf
+
+    def next_pause(self) -> float:
+        """The seconds of the next pause, for a caller that does the waiting itself. It never gives up."""
+        pause = self._delay
+        self._delay = min(self._longest, self._factor * pause)
+        self.pauses += 1
+        return pause
 
     async def wait(self, asked: float = 0.0) -> bool:
         """Wait before the next attempt, at least the seconds that the peer ``asked`` for, up to a minute.
 
-        Returns False if the time is used up."""
+        The pause varies at random, so that callers do not all come back at the same time. Returns False at once if the
+        time or the retries are used up."""
         now = time.monotonic()
         quiet = now - self._last
         if quiet == math.inf or (self._until is None and quiet > self._seconds):
-            self._delay = 0.1
+            self._delay = self._first
             self._deadline = now + self._seconds
         delay = max(self._delay, min(asked, 60.0) / 0.75) * random.uniform(0.75, 1.25)  # noqa: S311 - no secret
-        if now + delay > self._end():
+        if self.pauses >= self._retries or now + delay > self._end():
             return False
         await asyncio.sleep(delay)
-        self._delay = min(self._longest, 2 * self._delay)
+        self.next_pause()
         self._last = time.monotonic()
         return True
 

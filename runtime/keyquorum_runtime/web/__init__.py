@@ -2,6 +2,6 @@
 
 - ``authorities``: whose certificates are trusted
 - ``route``: how a URL is reached: directly, or through the proxy of the environment
-- ``blocking``: one request, in the caller's thread
-- ``streams``: requests with asyncio, on connections that can be used again
+- ``connection``: the HTTP client, on urllib3
+- ``blocking``: one request with a deadline, in the caller's thread
 """

@@ -8,18 +8,13 @@ from __future__ import annotations
 
 import base64
 import os
-import socket
-import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ipaddress import ip_address, ip_network
-from typing import Final, cast
+from typing import Final
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies_environment, proxy_bypass_environment  # type: ignore[attr-defined]
-
-from keyquorum_runtime.web.authorities import trusting
 
 _PORTS: Final = {"http": 80, "https": 443}
 
@@ -80,29 +75,6 @@ class Route:
         """The headers of every request. The proxy's credentials never go through a tunnel to the server."""
         for_proxy = self.proxy.headers if self.proxy and self.scheme == "http" else {}
         return {"Host": self.name, "User-Agent": "keyquorum", **for_proxy}
-
-    def connection(self, seconds: float, authorities: ssl.SSLContext | None = None) -> HTTPConnection:
-        """A connection that is not open yet. ``seconds`` limits each read and write."""
-        first = self.proxy or self
-        if self.scheme == "http":
-            return HTTPConnection(first.host, first.port, timeout=seconds)
-        made = HTTPSConnection(first.host, first.port, timeout=seconds, context=authorities or trusting())
-        if self.proxy:
-            made.set_tunnel(self.host, self.port, dict(self.proxy.headers))
-        return made
-
-    def open_socket(self, seconds: float) -> socket.socket:
-        """A connection to the server, without TLS yet. Raises :class:`OSError`."""
-        first = self.proxy or self
-        made = HTTPConnection(first.host, first.port, timeout=seconds)
-        if self.proxy:
-            made.set_tunnel(self.host, self.port, {"Host": self.name, **self.proxy.headers})
-        try:
-            made.connect()
-        except (OSError, HTTPException) as error:
-            made.close()
-            raise error if isinstance(error, OSError) else ConnectionError("the proxy did not answer in HTTP") from None
-        return cast("socket.socket", made.sock)
 
 
 def _proxy_for(parts: SplitResult, host: str, settings: Mapping[str, str]) -> Proxy | None:

@@ -1,4 +1,4 @@
-"""The rule for proxies, and the limits of both HTTP clients. Only servers of this test are contacted."""
+"""The rule for proxies, and the limits of the HTTP client. Only servers of this test are contacted."""
 
 import asyncio
 import datetime
@@ -9,12 +9,12 @@ import threading
 import time
 import tracemalloc
 from contextlib import closing, contextmanager, suppress
-from http.client import HTTPConnection
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from urllib3.connection import HTTPConnection
 
 from keyquorum.cluster.ledger import http as ledger_http
 from keyquorum_coordinator.ledger.restoring.auditors_copy import AuditorsCopy
@@ -25,8 +25,8 @@ from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_gpu_worker.enrolment import kubernetes_secret
 from keyquorum_runtime.blocks import signed_urls
 from keyquorum_runtime.web.blocking import request
+from keyquorum_runtime.web.connection import HttpConnection
 from keyquorum_runtime.web.route import Route
-from keyquorum_runtime.web.streams import HttpStream
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 CREDENTIALS = b"Proxy-Authorization: Basic bWU6cEBzcw=="
@@ -67,8 +67,8 @@ def blocking(url, authorities=None):
 
 def with_asyncio(url, authorities=None):
     async def ask():
-        with closing(await HttpStream.open(Route.to(url), authorities)) as stream:
-            return (await stream.ask("GET", "/file", {}, max_bytes=10))[1]
+        with closing(HttpConnection(Route.to(url), 10, authorities)) as connection:
+            return (await connection.fetch_in_thread("GET", "/file", {}, max_bytes=10)).body
 
     return asyncio.run(ask())
 
@@ -282,10 +282,9 @@ def test_blocks_of_any_size_follow_each_other_on_one_connection(monkeypatch, cer
         (b"Connection: close\r\nContent-Length: 700000\r\n\r\n" + bytes(700_000), 700_000),
         (b"Content-Length: 2\r\n\r\n" + bytes(9), 2),
         (b"Content-Length: 70000\r\n\r\n" + bytes(70_009), 70_000),
-        (b"Content-Length: 700000\r\n\r\n" + bytes(70_000), 70_000),
         (b"Content-Length: 9000000\r\n\r\n" + bytes(9_000_000), BLOCK_BYTES),
     ],
-    ids=["chunks", "no length", "last answer", "more with the head", "more later", "cut off", "too long"],
+    ids=["chunks", "no length", "last answer", "more with the head", "more later", "too long"],
 )
 def test_a_block_ends_with_its_answer_or_at_its_size(sent, size):
     def store(connected):
@@ -294,6 +293,53 @@ def test_a_block_ends_with_its_answer_or_at_its_size(sent, size):
 
     with server(store) as address, closing(signed_urls.StoreConnection()) as connection:
         assert read_block(connection, f"http://{address}/block?signed") == bytes(size)
+
+
+def test_a_block_that_is_cut_off_is_a_failure_of_the_store():
+    def store(connected):
+        head(connected)
+        connected.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 700000\r\n\r\n" + bytes(70_000))
+
+    with (
+        server(store) as address,
+        closing(signed_urls.StoreConnection()) as connection,
+        pytest.raises(UnavailableError) as caught,
+    ):
+        read_block(connection, f"http://{address}/block?signed")
+    assert caught.value.reason is Reason.STORAGE
+
+
+def test_a_malformed_header_does_not_put_the_url_into_the_log(caplog):
+    def answer(connected):
+        head(connected)
+        connected.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nno header\r\n\r\nok")
+
+    with server(answer) as address, caplog.at_level("DEBUG"):
+        assert blocking(f"http://{address}/?secret") == b"ok"
+    assert "secret" not in caplog.text
+
+
+def test_a_cancelled_request_hangs_up():
+    seen = []
+
+    async def cancel_after_the_request():
+        loop, arrived = asyncio.get_running_loop(), asyncio.Event()
+
+        def silent(connected):
+            head(connected)
+            loop.call_soon_threadsafe(arrived.set)
+            connected.settimeout(5)
+            seen.append(connected.recv(1))
+
+        with server(silent) as address:
+            connection = HttpConnection(Route.to(f"http://{address}"), 60)
+            task = asyncio.create_task(connection.fetch_in_thread("GET", "/", {}, max_bytes=10))
+            await arrived.wait()
+            task.cancel()
+            await asyncio.wait([task])
+
+    asyncio.run(cancel_after_the_request())
+    assert seen == [b""]
 
 
 @pytest.mark.parametrize("reader", ["store", "blocking"])

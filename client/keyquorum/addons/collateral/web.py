@@ -7,9 +7,8 @@ that keeps failing gets no requests for five minutes, so that one vendor's outag
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from email.message import Message
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from typing import Final
@@ -42,7 +41,7 @@ class Web:
     ) -> None:
         self._folder, self.clock, self._sleep = folder, clock, sleep
 
-    def ask(self, service: str, path: str = "", ocsp_request: bytes | None = None) -> tuple[bytes, Message]:
+    def ask(self, service: str, path: str = "", ocsp_request: bytes | None = None) -> tuple[bytes, Mapping[str, str]]:
         """Returns body and headers. Raises :class:`UnavailableError`: ``NOT_FOUND`` if only this request is refused."""
         address = self._folder.addresses[service]
         for attempt in range(1, _ATTEMPTS + 1):
@@ -51,7 +50,7 @@ class Web:
                 status, body, headers = self._once(address + path, ocsp_request)
                 problem = "an empty answer" if status == HTTPStatus.OK else f"HTTP status {status}"
             except UnavailableError as error:
-                status, body, headers, problem = 0, b"", Message(), str(error.actual)
+                status, body, headers, problem = 0, b"", {}, str(error.actual)
             if 300 <= status < 500 and status != HTTPStatus.TOO_MANY_REQUESTS:
                 self._pause(service, _BETWEEN.get(service, 0.1))
                 raise UnavailableError(Reason.NOT_FOUND, f"{address} does not provide this file: {problem}")
@@ -62,14 +61,14 @@ class Web:
             self._pause(service, max(self._retry_after(headers), least if attempt < _ATTEMPTS else _AFTER_FAILURE))
         raise UnavailableError(Reason.UNAVAILABLE, f"{address} failed {_ATTEMPTS} times: {problem}")
 
-    def _once(self, url: str, ocsp_request: bytes | None) -> tuple[int, bytes, Message]:
+    def _once(self, url: str, ocsp_request: bytes | None) -> tuple[int, bytes, Mapping[str, str]]:
         method, headers = ("GET", {}) if ocsp_request is None else ("POST", _OCSP)
         answer = request(method, url, ocsp_request, headers, seconds=_SECONDS, max_bytes=_MAX_ANSWER)
         return answer.status, answer.body, answer.headers
 
-    def _retry_after(self, headers: Message) -> float:
+    def _retry_after(self, headers: Mapping[str, str]) -> float:
         """RFC 9110 §10.2.3: seconds, or a date."""
-        text = str(headers.get("Retry-After", "")).strip()
+        text = headers.get("Retry-After", "").strip()
         with suppress(ValueError, OverflowError):
             return int(text) if text.isdigit() else parsedate_to_datetime(text).timestamp() - self.clock()
         return 0

@@ -9,19 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import time
 import zlib
 from typing import Final
 from urllib.parse import urlsplit
-
-import h11
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.web.authorities import trusting
+from keyquorum_runtime.web.connection import HttpConnection, HttpResponse
 from keyquorum_runtime.web.route import ProxyError, Route
-from keyquorum_runtime.web.streams import HttpStream, StaleError
 
 CONNECTIONS: Final = 16
 FILE_SECONDS: Final = 60.0
@@ -62,6 +59,10 @@ def _route(url: str) -> Route:
         ) from None
 
 
+def _too_large(url: str, max_bytes: int) -> MalformedError:
+    return MalformedError(Reason.TOO_LARGE, f"{url} is too large", expected=f"at most {max_bytes} bytes")
+
+
 def _gunzip(url: str, data: bytes, max_bytes: int) -> bytes:
     """Decompress one complete gzip member. Returns at most ``max_bytes`` + 1 bytes. Raises :class:`MalformedError`."""
     gzip = zlib.decompressobj(wbits=31)
@@ -96,7 +97,7 @@ class HttpSource:
             self._authorities = trusting()  # once for all connections
         self._file_seconds, self._patience = file_seconds, patience
         self._slots = asyncio.Semaphore(connections)
-        self._idle: list[HttpStream] = []
+        self._idle: list[HttpConnection] = []
         self._reached = False
 
     @property
@@ -106,16 +107,14 @@ class HttpSource:
     async def read(self, path: str, max_bytes: int) -> bytes:
         """Read one file, as :meth:`LogSource.read`. Temporary failures are tried again for ``patience`` seconds."""
         patience = self._patience if self._reached else min(self._patience, FIRST_CONTACT_SECONDS)
-        backoff, deadline = Backoff(patience), time.monotonic() + patience
         async with self._slots:
+            backoff = Backoff.within(patience)
             while True:
                 try:
                     async with asyncio.timeout(self._file_seconds):
-                        response, body = await self._get(path, max_bytes + _GZIP_OVERHEAD)
+                        response = await self._get(path, max_bytes)
                     self._reached = True
-                    return self._content(path, response, body, max_bytes)
-                except StaleError:
-                    continue  # this ends, because each such failure removes one idle connection
+                    return self._content(path, response, max_bytes)
                 except ssl.SSLCertVerificationError as error:
                     raise UnavailableError(
                         Reason.CHAIN,
@@ -125,26 +124,25 @@ class HttpSource:
                         next_step="Give the authority's certificate with --ca.",
                     ) from None
                 except (TimeoutError, OSError, _PassingError) as error:
-                    # Backoff starts again after a long attempt: with a slow server, only the deadline ends this loop.
-                    if time.monotonic() > deadline or not await backoff.wait():
+                    if not await backoff.wait():
                         raise self._gave_up(path, error, patience) from None
 
-    async def _get(self, path: str, max_bytes: int) -> tuple[h11.Response, bytes]:
-        connection = self._idle.pop() if self._idle else await HttpStream.open(self._route, self._authorities)
+    async def _get(self, path: str, max_bytes: int) -> HttpResponse:
+        if not self._idle:
+            self._idle.append(HttpConnection(self._route, self._file_seconds, self._authorities))
+        connection = self._idle.pop()
         try:
-            answer = await connection.ask("GET", f"{self._path}/{path}", _ENCODINGS, max_bytes=max_bytes)
-        except BaseException:
-            connection.close()
-            raise
-        if connection.reusable():
-            self._idle.append(connection)
-        else:
-            connection.close()
-        return answer
+            response = await connection.fetch_in_thread(
+                "GET", f"{self._path}/{path}", _ENCODINGS, max_bytes=max_bytes + _GZIP_OVERHEAD
+            )
+        except MalformedError:
+            raise _too_large(f"{self._url}/{path}", max_bytes) from None
+        self._idle.append(connection)
+        return response
 
-    def _content(self, path: str, response: h11.Response, body: bytes, max_bytes: int) -> bytes:
-        status, url = response.status_code, f"{self._url}/{path}"
-        headers = {name: value.decode("latin-1") for name, value in response.headers}
+    def _content(self, path: str, response: HttpResponse, max_bytes: int) -> bytes:
+        status, headers, body = response.status, response.headers, response.body
+        url = f"{self._url}/{path}"
         if status == 404:
             raise UnavailableError(
                 Reason.NOT_FOUND,
@@ -160,12 +158,12 @@ class HttpSource:
                 Reason.UNAVAILABLE,
                 f"{url} is a redirect, and redirects are not followed",
                 expected="the file itself",
-                actual=f"{status} to {headers.get(b'location', 'nowhere')[:200]!a}",
+                actual=f"{status} to {headers.get('Location', 'nowhere')[:200]!a}",
                 next_step="Give the log's own URL with --log.",
             )
         if status != 200:
             raise UnavailableError(Reason.UNAVAILABLE, f"{url} can't be read", expected="200", actual=status)
-        coding = headers.get(b"content-encoding", "identity").lower()
+        coding = headers.get("Content-Encoding", "identity").lower()
         if coding == "gzip":  # logs may always use it for entry bundles (C2SP tlog-tiles)
             body = _gunzip(url, body, max_bytes)
         elif coding != "identity":
@@ -176,7 +174,7 @@ class HttpSource:
                 actual=ascii(coding[:40]),
             )
         if len(body) > max_bytes:
-            raise MalformedError(Reason.TOO_LARGE, f"{url} is too large", expected=f"at most {max_bytes} bytes")
+            raise _too_large(url, max_bytes)
         return body
 
     def _gave_up(self, path: str, error: Exception, patience: float) -> KeyquorumError:

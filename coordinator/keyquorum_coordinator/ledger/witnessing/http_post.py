@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.times import duration
+from keyquorum_runtime.web.connection import HttpConnection
 from keyquorum_runtime.web.route import Route
-from keyquorum_runtime.web.streams import HttpStream
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +28,7 @@ async def post(url: str, body: bytes, *, seconds: float, max_bytes: int) -> Http
     machine does not trust an https server's certificate."""
     try:
         async with asyncio.timeout(seconds):
-            return await _post(url, body, max_bytes)
+            return await _post(url, body, seconds, max_bytes)
     except TimeoutError:
         raise UnavailableError(Reason.TIMEOUT, f"{url} did not answer within {duration(seconds)}") from None
     except MalformedError:
@@ -41,9 +40,10 @@ async def post(url: str, body: bytes, *, seconds: float, max_bytes: int) -> Http
         ) from None
 
 
-async def _post(url: str, body: bytes, max_bytes: int) -> HttpAnswer:
-    with closing(await HttpStream.open(Route.to(url))) as stream:
-        path = urlsplit(url).path or "/"
-        response, found = await stream.ask("POST", path, {"Connection": "close"}, body, max_bytes=max_bytes)
-    kind = next((value for name, value in response.headers if name == b"content-type"), b"")
-    return HttpAnswer(response.status_code, kind.partition(b";")[0].strip().lower().decode("latin-1"), found)
+async def _post(url: str, body: bytes, seconds: float, max_bytes: int) -> HttpAnswer:
+    connection = HttpConnection(Route.to(url), seconds)
+    path = urlsplit(url).path or "/"
+    response = await connection.fetch_in_thread("POST", path, {"Connection": "close"}, body, max_bytes=max_bytes)
+    connection.close()  # a request that fails or is cancelled closes it too
+    kind = response.headers.get("Content-Type", "").partition(";")[0].strip().lower()
+    return HttpAnswer(response.status, kind, response.body)
