@@ -228,7 +228,7 @@ def use_third(running, files: Path) -> dict[str, object]:
     sealed.unlink()
     keyquorum, profile = program("keyquorum"), ["--profile", str(running.layout.profile)]
     ask(*keyquorum, "data", "rewrap", "--all", "--key", "moving", *profile)
-    ask(*keyquorum, "team", "add", "hospital", "--until", "10d", "--may", "decrypt", *profile)
+    ask(*keyquorum, "team", "add", "hospital", "--expires", "10d", "--may", "decrypt", *profile)
     return {"secret": secret.hex(), "key_check": derived.key_check.hex()}
 
 
@@ -317,7 +317,7 @@ def use_cluster(folder: Path, scratch: Path) -> dict[str, object]:
         ask(*console_script("keyquorum"), "revoke", "owner", "5e" * 32, "--reason", "left", *client_options)
 
         second = folder / "second.json"
-        ask(*console_script("keyquorum"), "roster", "change", str(folder / "roster.json"), "--days", "400",
+        ask(*console_script("keyquorum"), "roster", "change", str(folder / "roster.json"), "--expires", "400",
             "--operator-key", str(folder / "ops.key.json"), "--out", str(second))  # fmt: skip
         for place in (layout.coordinator, layout.worker, *(layout.custodian(name) for name, _ in THREE)):
             shutil.copy(second, place / "roster.json")

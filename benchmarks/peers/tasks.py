@@ -92,7 +92,7 @@ def _sealing(shell: Shell, memory: Path, **variables: str) -> tuple[Task, Task]:
 def _small_files(shell: Shell, memory: Path) -> Iterator[Row]:
     _fill(memory / "plain", 1024)
     (seal, decrypt), listing = _sealing(shell, memory), shell.task("vault", "list", "transit/keys")
-    shell.task("keyquorum", "unlock", "--for", "5m", **shell.passphrase)()
+    shell.task("keyquorum", "unlock", "--expires", "5m", **shell.passphrase)()
     try:
         yield "seal 1 KiB unlocked, to vault list", _in_turns(9, seal, listing, partial(_remove, memory / "ours"))
         yield "decrypt 1 KiB unlocked, to vault list", _in_turns(9, decrypt, listing, partial(_remove, memory / "back"))

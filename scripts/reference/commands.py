@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -57,45 +56,33 @@ class _Help:
 
 def pages() -> dict[str, str]:
     client: Any = typer.main.get_command(build())
-    result, overview, replaced = {}, [_INTRODUCTION], list[tuple[str, str]]()
+    result, overview = {}, [_INTRODUCTION]
     for section in PROGRAM.sections:
         rows = []
         for name in section.commands:
             words, command = f"keyquorum {name}", client.commands[name]
-            parts = list(_described(words, command, replaced))
-            if parts:
-                result[f"commands/{name}.md"] = page(words, _SOURCE, parts[1:])
-                rows.append((f"[{words}]({name}.md)", prose(summary(command.help))))
+            result[f"commands/{name}.md"] = page(words, _SOURCE, list(_described(words, command))[1:])
+            rows.append((f"[{words}]({name}.md)", prose(summary(command.help))))
         overview += [f"## {section.title}", table(("command", "purpose"), rows)]
     for program, (app, purpose) in _ROLES.items():
         root = typer.main.get_command(app)
         root.help = purpose
-        result[f"commands/{program}.md"] = page(program, _SOURCE, list(_described(program, root, replaced))[1:])
+        result[f"commands/{program}.md"] = page(program, _SOURCE, list(_described(program, root))[1:])
     roles = [(f"[{program}]({program}.md)", purpose) for program, (_, purpose) in _ROLES.items()]
     overview += ["## The roles' programs", table(("program", "purpose"), roles), _PLUGIN]
-    overview += ["## Earlier names", "These still work.", table(("earlier name", "use instead"), replaced)]
     return result | {"commands/README.md": page("Commands", _SOURCE, overview)}
 
 
-def _described(words: str, command: Any, replaced: list[tuple[str, str]]) -> Iterator[str]:
-    """The heading and the parts of a command, and of those below it. A replaced one is only added to ``replaced``."""
+def _described(words: str, command: Any) -> Iterator[str]:
+    """The heading and the parts of a command, and of those below it."""
     below = getattr(command, "commands", {})
-    if command.hidden:
-        instead = re.match(r"Use `([^`]+)` instead", command.help or "")
-        if instead:
-            replaced.append((words, instead[1]))
-        return
-    for option in command.params:
-        earlier = [name for name in option.opts[1:] if name.startswith("--")]
-        replaced += [(f"{words} {name}", f"{words} {option.opts[0]}") for name in earlier]
     yield f"## {words.partition(' ')[2]}"
     yield prose(command.help)
     if not below or command.invoke_without_command:
         yield from _usage(words, command)
-    visible = {name: each for name, each in below.items() if not each.hidden}
-    yield table(("command", "purpose"), (_row(f"{words} {name}", each) for name, each in visible.items()))
+    yield table(("command", "purpose"), (_row(f"{words} {name}", each) for name, each in below.items()))
     for name, each in below.items():
-        yield from _described(f"{words} {name}", each, replaced)
+        yield from _described(f"{words} {name}", each)
 
 
 def _row(words: str, command: Any) -> tuple[str, str]:

@@ -105,7 +105,7 @@ def test_files_of_age_open_from_backups(running, shell, tmp_path):
 
 
 def test_sops(running, shell, tmp_path):
-    recipient = recipient_of(running, shell, "--dir", "shared", "--until", "90d")
+    recipient = recipient_of(running, shell, "--dir", "shared", "--expires", "90d")
     (tmp_path / "values.json").write_text('{"password": "hunter2"}')
     made = shell("sops", "encrypt", "--age", recipient, "values.json", KEYQUORUM_RECIPIENTS=str(tmp_path / "shared"))
     (tmp_path / "values.enc.json").write_bytes(made)

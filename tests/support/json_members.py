@@ -68,12 +68,12 @@ keyquorum data pull members {folder}/pulled.kqs
 keyquorum data register {folder}/pulled.kqs
 keyquorum data deregister {folder}/pulled.kqs
 keyquorum data confirm {folder}/data.kqd
-keyquorum data postpone --key members --epoch 1 --for 1d
+keyquorum data postpone --key members --epoch 1 --expires 1d
 keyquorum grant digest {folder}/granted
-keyquorum grant create members --to alice --until 1h --region eu --output out.txt=16
+keyquorum grant create members --to alice --expires 1h --region eu --output out.txt=16
 keyquorum grant list
 keyquorum grant revoke {grant}
-keyquorum service create {folder}/service --key members --until 1h
+keyquorum service create {folder}/service --key members --expires 1h
 keyquorum service scale members 2
 keyquorum service list
 keyquorum service revoke members

@@ -45,8 +45,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
     given = list(sys.argv[1:] if arguments is None else arguments)
     VERBOSE.set(False)
     try:
-        if not _run_plain(given):
-            build()(given, prog_name=PROGRAM.name)
+        build()(given, prog_name=PROGRAM.name)
     except SystemExit as stop:
         return stop.code if isinstance(stop.code, int) else int(stop.code is not None)
     except KeyquorumError as error:
@@ -55,33 +54,12 @@ def run(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
-def _run_plain(given: list[str]) -> bool:
-    """Runs a plain command line without typer's parser. Returns False, and runs nothing, for any other line."""
-    from keyquorum.cli.ui.pipes import piped
-    from keyquorum_core.errors import KeyquorumError
-    from keyquorum_runtime.terminal import plain_line
-
-    line = plain_line.read(PROGRAM, given)
-    if line is None:
-        return False
-    try:
-        with piped(line, line.paths):
-            line.function(**line.params)
-    except KeyquorumError:
-        raise
-    except (Exception, KeyboardInterrupt) as error:
-        from keyquorum_runtime.terminal import command_tree
-
-        command_tree.end_with(error, PROGRAM, line.command_path)
-    return True
-
-
 def main() -> None:
     """The entry point of the console script."""
     match sys.argv[1:]:
         case ["--help" | "-h" | "help"]:
             print(overview(PROGRAM))
-        case ["--version" | "version"]:
+        case ["--version"]:
             print(PROGRAM.version_line)
         case _:
             gc.set_threshold(_YOUNG_OBJECTS)

@@ -77,7 +77,6 @@ def service_try(
         int,
         duration_option(
             "--timeout",
-            "--seconds",
             least=1,
             whole=True,
             help="Stop the command after this time, as if its lease expired. Default: 10m.",

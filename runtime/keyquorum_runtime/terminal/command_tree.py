@@ -44,7 +44,7 @@ def build(program: Program, added: Added = dict, around: Around | None = None) -
     class Root(_Group):
         def __init__(self, **settings: Any) -> None:
             super().__init__(**settings)
-            self.commands = _Commands(program.name, program.commands, added)  # type: ignore[assignment]
+            self.commands = _Commands(program.commands, added)  # type: ignore[assignment]
 
         def format_help(self, ctx: Any, formatter: Any) -> None:
             formatter.write(overview(program))
@@ -79,22 +79,6 @@ def build(program: Program, added: Added = dict, around: Around | None = None) -
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"], "max_content_width": _WIDTH, "obj": around},
     )
-
-
-def end_with(error: BaseException, program: Program, command_path: str) -> None:
-    """Ends a command that ran without typer as typer would: with its usage, its exit status, or the error itself."""
-    words = command_path.split()[1:]
-    root: Any = typer.main.get_command(build(program))
-    command = root
-    for word in words:
-        command = command.commands[word]
-
-    def fail() -> None:
-        raise error
-
-    command.params = []
-    command.callback = fail
-    root.main(words, prog_name=program.name)
 
 
 def _in_usual_order(root: Any, args: list[str]) -> list[str]:
@@ -162,8 +146,7 @@ def _with_added(program: Program, added: Mapping[str, Any]) -> Program:
 class _Commands(Mapping[str, Any]):
     """The commands of one group. Each is made when it is first asked for."""
 
-    def __init__(self, program: str, table: Mapping[str, Command | CommandGroup], added: Added) -> None:
-        self._program = program
+    def __init__(self, table: Mapping[str, Command | CommandGroup], added: Added) -> None:
         self._table = table
         self._added = added
         self._made: dict[str, Any] = {}
@@ -185,16 +168,11 @@ class _Commands(Mapping[str, Any]):
             return self._added()[name]
         if isinstance(entry, CommandGroup):
             made = _group(name, entry)
-            made.commands = _Commands(
-                self._program, entry.commands, lambda: getattr(self._added().get(name), "commands", {})
-            )
+            made.commands = _Commands(entry.commands, lambda: getattr(self._added().get(name), "commands", {}))
         elif entry.placeholder and name in self._added():
             made = self._added()[name]
         else:
             made = _command(name, entry)
-        if entry.replaced_by:
-            made.hidden = True
-            made.help = f"Use `{self._program} {entry.replaced_by}` instead. This command still works.\n\n{made.help}"
         return made
 
 
@@ -263,10 +241,8 @@ class _Group(TyperGroup):
         return rest
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        # A replaced group lists its replaced commands: each summary names the new one.
-        visible = [(name, _summary(each)) for name, each in self.commands.items() if self.hidden or not each.hidden]
         with formatter.section("Commands"):
-            formatter.write_dl(visible)
+            formatter.write_dl([(name, _summary(each)) for name, each in self.commands.items()])
         if self.params:
             _write_parameters(self, ctx, formatter)
 
@@ -303,8 +279,7 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
         if each.param_type_name == "argument":
             rows["Arguments"].append((_argument(each), text.removesuffix("[required]").rstrip()))
         elif each.is_flag:
-            # Further long names are those of earlier releases.
-            rows["Options"].append((names if "-h" in each.opts or each.secondary_opts else each.opts[0], text))
+            rows["Options"].append((names, text))
         else:
             rows["Options"].append((f"{each.opts[0]} {each.metavar or _value(types[each.name])}", text))
     for title, listed in rows.items():

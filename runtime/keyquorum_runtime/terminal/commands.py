@@ -16,8 +16,6 @@ class Command(NamedTuple):
     """``module:function``. The module is imported when the command is used."""
     summary: str = ""
     """Its line in the program's overview. A command in a group needs none."""
-    replaced_by: str = ""
-    """The command to use instead. A replaced command still works, but no help or completion lists it."""
     passes_on: bool = False
     """Whether options after the first argument belong to another program."""
     placeholder: bool = False
@@ -31,7 +29,6 @@ class CommandGroup(NamedTuple):
     commands: Mapping[str, Command | CommandGroup]
     function: str = ""
     """``module:function`` that runs if the user names the group alone."""
-    replaced_by: str = ""
 
 
 class HelpSection(NamedTuple):
@@ -69,23 +66,19 @@ class Program(NamedTuple):
 
 def overview(program: Program, *, everything: bool = False) -> str:
     """The text of ``--help``, or of ``--help-all``, for 80 columns."""
-    width = max(len(name) for name, each in program.commands.items() if not each.replaced_by)
+    width = max(map(len, program.commands))
     folded = [section for section in program.sections if section.folded and not everything]
     lines = [f"Usage: {program.name} COMMAND [ARGS]...", program.summary]
     for section in program.sections:
         if section not in folded:
             lines += ["", f"{section.title}:"]
-            lines += [f"  {name:<{width}}  {each.summary}" for name, each in _visible(section).items()]
+            lines += [f"  {name:<{width}}  {each.summary}" for name, each in section.commands.items()]
     if folded:
         lines.append("")
         title_width = max(len(section.title) for section in folded) + 1
-        lines += [f"{section.title + ':':<{title_width}} {' '.join(_visible(section))}" for section in folded]
+        lines += [f"{section.title + ':':<{title_width}} {' '.join(section.commands)}" for section in folded]
     lines += ["", f"`{program.name} help COMMAND` explains a command."]
     if folded:
         lines[-1] += " --help-all describes all of them."
     lines.append("Other options: --verbose, --version, --install-completion, --show-completion")
     return "\n".join(lines)
-
-
-def _visible(section: HelpSection) -> dict[str, Command | CommandGroup]:
-    return {name: each for name, each in section.commands.items() if not each.replaced_by}

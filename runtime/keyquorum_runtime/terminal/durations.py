@@ -119,7 +119,7 @@ def duration_option(*names: str, help: str, least: float = 0, most: float = math
 def expires_option(what: str, default_days: int, most_days: float = math.inf) -> Any:
     """Declares ``--expires`` for a document or certificate. The command gets the days from now, as a fraction.
 
-    A small number means days, because the option was called ``--days`` until release 0.4.
+    A small number without a unit means days.
     """
 
     def read(text: str) -> float:
@@ -129,4 +129,4 @@ def expires_option(what: str, default_days: int, most_days: float = math.inf) ->
         return _within(_ahead(text), 1, most_days * UNITS["d"]) / UNITS["d"]
 
     help = f"When the {what} expires: a duration from now, or an ISO 8601 time. Default: {default_days}d."
-    return _option(("--expires", "--days"), "TIME", help, read)
+    return _option(("--expires",), "TIME", help, read)

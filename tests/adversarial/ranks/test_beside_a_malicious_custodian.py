@@ -47,7 +47,7 @@ def test_ranks_outlast_a_rotation_and_a_new_roster_beside_a_liar(running, client
     lines(client, submitted, 2)
     client.key_rotate(KEY)
     signed = f"--operator-key {layout.root}/ops.key.json --passphrase-file {layout.owner_passphrase}"
-    assert run(f"roster change {layout.coordinator}/roster.json {signed} --days 300 --out {made}".split()) == 0
+    assert run(f"roster change {layout.coordinator}/roster.json {signed} --expires 300 --out {made}".split()) == 0
     for place in (layout.coordinator, *map(layout.custodian, running.cluster.custodians)):
         shutil.copy(made, place / "roster.json")
     services = [*running.cluster.custodians.values(), running.cluster.coordinator]

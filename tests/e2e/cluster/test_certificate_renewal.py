@@ -55,7 +55,7 @@ def test_certificates_renew_and_ends_are_announced_without_a_restart(site):
 
 @pytest.mark.soak
 def test_both_ends_name_a_callers_expired_certificate(site):
-    site.change_roster("--days", 800)
+    site.change_roster("--expires", 800)
     site.restart(site.cluster.coordinator)
     site.run_job()
     site.cluster.worker.stop()

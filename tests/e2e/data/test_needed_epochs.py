@@ -53,7 +53,7 @@ def test_an_epoch_stays_until_its_last_file_is_rewrapped(running, tmp_path, caps
         )
         asyncio.run(erase_on_schedule((tmp_path / "o").read_bytes()))
 
-        said("data", "postpone", *where, "--for", "2d")
+        said("data", "postpone", *where, "--expires", "2d")
         client.rewrap(sealed)
         old, new = client.key_dependents("needed")
         assert (old.epoch, old.files, new.epoch, new.files) == (1, 1, 2, 1)

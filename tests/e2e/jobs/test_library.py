@@ -95,7 +95,7 @@ def test_commands_and_the_library_work_with_an_unlocked_identity(running, job, t
     monkeypatch.delenv("KEYQUORUM_PASSPHRASE", raising=False)
     with tempfile.TemporaryDirectory(dir="/tmp") as sockets:  # their paths must be short
         monkeypatch.setenv("XDG_RUNTIME_DIR", sockets)
-        assert command(f"unlock --for 10m --passphrase-file {running.layout.owner_passphrase}") == 0
+        assert command(f"unlock --expires 10m --passphrase-file {running.layout.owner_passphrase}") == 0
         assert command(f"key export {running.key} --out key.kqpub") == 0
         assert command("seal job/input.json --to key.kqpub --out sealed --name a --classification research") == 0
         assert command("data decrypt sealed back") == 0

@@ -126,4 +126,4 @@ def test_a_service_gets_its_sample_and_packages_and_is_stopped(tmp_path):
     assert notes.splitlines()[-2:] == ["installing 1 package", "the command ended with status 3"]
 
     endless = write(tmp_path / "endless", {"service.toml": SERVICE, "run.sh": "sleep 600"})
-    assert keyquorum("service", "try", endless, "--seconds", 1, "--json")[:2] == (0, '{"exit_code": null}\n')
+    assert keyquorum("service", "try", endless, "--timeout", 1, "--json")[:2] == (0, '{"exit_code": null}\n')

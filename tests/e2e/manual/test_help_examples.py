@@ -71,7 +71,7 @@ NO_VALUES = r"revoke measurement subject|attest measure tdx --two-passes"
 @pytest.fixture(scope="module")
 def helps():
     def walk(command, words):
-        for parameter in () if command.hidden else command.params:
+        for parameter in command.params:
             yield " ".join([*words, parameter.opts[0]]), parameter.help or ""
         for name, below in getattr(command, "commands", {}).items():
             yield from walk(below, [*words, name])

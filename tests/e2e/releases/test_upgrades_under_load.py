@@ -63,7 +63,7 @@ class Scene:
         settings = folder / "job.toml"
         settings.write_text(settings.read_text().replace("wall_seconds = 120", "wall_seconds = 1800"))
         digest = self.hospital("grant", "digest", folder, old=old)["entrypoint_sha256"]
-        limits = "--entrypoint-sha256", digest, "--until", "1d", "--output", "mean=16"
+        limits = "--entrypoint-sha256", digest, "--expires", "1d", "--output", "mean=16"
         made = self.hospital("grant", "create", "cohort", "--to", "alice", *limits, old=old)
         self.ids[name] = made["id"]
         return made

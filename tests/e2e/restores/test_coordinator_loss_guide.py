@@ -35,7 +35,7 @@ def check_that_files_give_no_second_roster(linked):
         shutil.copytree(linked.folder(name), home / name)
     shutil.copy(home / "per/per.key.json", home)
     (home / "second.json").write_bytes(load_profile(home / "per/profile.toml").roster_envelope)
-    change = "keyquorum roster change second.json --days 30 --out rival.json --operator-key"
+    change = "keyquorum roster change second.json --expires 30 --out rival.json --operator-key"
     assert "is complete already" in linked.run("laptop", f"{change} per/per.key.json", status=1)
     linked.run("laptop", f"{change} per.key.json")
     sign = "keyquorum sign rival.json --yes --operator-key olga/olga.key.json"

@@ -65,7 +65,7 @@ def create_service(linked, name):
     folder.mkdir()
     (folder / "service.toml").write_text(SERVICE.format(name=name))
     (folder / "server.py").write_text("print('serving')")
-    linked.run("alice", f"keyquorum service create {name} --key demo --until 7d")
+    linked.run("alice", f"keyquorum service create {name} --key demo --expires 7d")
     return folder
 
 
@@ -89,7 +89,7 @@ def test_work_goes_on_while_the_cluster_grows_and_each_admin_approves_once(linke
     assert "the previous rule still applies: at least 2 of the 3 custodians" in encrypt(linked, "cohort")
     linked.run("alice", f"keyquorum secret encrypt cohort secret.kq {LABELS}")
     assert re.search(r"(?m)^degraded: (?s:.*)demo: it is not renewed", linked.run("olga", "keyquorum status"))
-    assert names(linked.json("alice", "keyquorum data migrate --wait 1s", 1)["blocked"]) == [("key", "demo")]
+    assert names(linked.json("alice", "keyquorum data migrate --timeout 1s", 1)["blocked"]) == [("key", "demo")]
     linked.serve("jp-1")
 
     approve_once(linked, "de-1", "is-1", *new)
@@ -117,7 +117,7 @@ def test_an_owner_moves_everything_once_the_new_epoch_is_backed_up(linked):
     back_up(linked, *CUSTODIANS)
     linked.run("olga", "keyquorum key rotate demo")
 
-    before = linked.json("alice", "keyquorum data migrate --wait 1s", 1)
+    before = linked.json("alice", "keyquorum data migrate --timeout 1s", 1)
     assert names(before["moved"]) == [("sealing key", "demo.kqpub")]
     assert "The admins of ch-1, de-1, is-1 run" in before["blocked"][0]["text"]
     assert "no quorum has a backup of epoch 2" in linked.run("alice", "keyquorum data rewrap warned.kqs")

@@ -111,7 +111,7 @@ def test_an_owner_creates_scales_and_revokes(running, client, tmp_path, capsys):
         assert run([*map(str, ["service", *arguments, *own])]) == 0
         return capsys.readouterr().out
 
-    made = command("create", describe(tmp_path, "scaled"), "--key", KEY, "--until", "1d", "--replicas", 2).strip()
+    made = command("create", describe(tmp_path, "scaled"), "--key", KEY, "--expires", "1d", "--replicas", 2).strip()
     with Agent(running.layout, "run", made, instance="one") as first:
         first.ready()
         with Agent(running.layout, "run", made, instance="two") as second:

@@ -539,7 +539,7 @@ def test_commands(team, runner, tmp_path):
         return done.stdout
 
     own = {"KEYQUORUM_PASSPHRASE": layout.owner_passphrase.read_text()}
-    run("team add deploy --until 90d --issuer github --claim sub=repo:acme/app:* --may encrypt --only app", **own)
+    run("team add deploy --expires 90d --issuer github --claim sub=repo:acme/app:* --may encrypt --only app", **own)
     assert b"tokens of github with sub=repo:acme/app:*" in run("team show", **own)
     run(f"team profile deploy --source github --login {team.login} --out {tmp_path}/ci", **own)
     secret = run(

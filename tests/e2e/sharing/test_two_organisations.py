@@ -76,11 +76,11 @@ def test_a_laboratory_analyses_a_hospitals_cohort_and_gets_only_the_granted_outp
 
         def grant(size=16, more=""):
             code = lab.grant_digest(job, data="hospital/cohort")
-            limits = f"--entrypoint-sha256 {code} --until 1h --region {region} --output mean={size} {more}"
+            limits = f"--entrypoint-sha256 {code} --expires 1h --region {region} --output mean={size} {more}"
             return hospital(f"grant create cohort --to alice {limits}")["id"]
 
         refused(Reason.NOT_FOUND, submit)
-        unknown = hospital("grant create cohort --to alicia --until 1h", error="UNKNOWN_OWNER")["error"]
+        unknown = hospital("grant create cohort --to alicia --expires 1h", error="UNKNOWN_OWNER")["error"]
         assert {"alice", "hospital"} <= set(unknown["expected"].split(", "))
         (job / "main.py").chmod(0o755)
         granted = grant(more="--runs 1")

@@ -100,9 +100,9 @@ def test_a_custodian_that_was_off_beyond_its_roster_and_its_documents_comes_back
     file = site.encrypt()
     late, others = site.cluster.custodians["is-1"], [site.cluster.custodians[name] for name in ("ch-1", "de-1")]
     late.stop()
-    site.change_roster("--days", 500)
+    site.change_roster("--expires", 500)
     shutil.copy(site.layout.coordinator / "roster.json", second := site.new_path())
-    site.change_roster("--days", 800)
+    site.change_roster("--expires", 800)
     site.renew_bulletins(days=800)
     for name, _ in THREE:
         (site.layout.custodian(name) / "rosters").mkdir(exist_ok=True)
@@ -120,7 +120,7 @@ def test_a_custodian_that_was_off_beyond_its_roster_and_its_documents_comes_back
 
 def test_a_custodian_on_an_older_copy_is_named_and_learns_what_it_missed(site):
     folder, process = site.layout.custodian("is-1"), site.cluster.custodians["is-1"]
-    site.client("service", "create", describe(site.new_path(), "model"), "--key", KEY, "--until", "7d")
+    site.client("service", "create", describe(site.new_path(), "model"), "--key", KEY, "--expires", "7d")
     process.stop()
     shutil.copytree(folder, older := site.new_path())
     site.restart(process)
@@ -136,7 +136,7 @@ def test_a_custodian_on_an_older_copy_is_named_and_learns_what_it_missed(site):
 
 
 def test_a_service_survives_as_many_losses_after_a_restore_as_the_status_says(site):
-    site.client("service", "create", describe(site.new_path(), "model"), "--key", KEY, "--until", "7d")
+    site.client("service", "create", describe(site.new_path(), "model"), "--key", KEY, "--expires", "7d")
     vault, backup = site.new_path(), site.new_path()
     unlock = "--recipient-passphrase-file", site.layout.owner_passphrase
     site.run("keyquorum-custodian", "backup", "keygen", vault, *unlock)

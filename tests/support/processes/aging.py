@@ -161,7 +161,7 @@ class Aging:
             old = file.read_bytes()
             if old not in renewed:
                 renewed[old] = self.new_path()
-                signing = *trusted, *self.signed, "--days", days, *options
+                signing = *trusted, *self.signed, "--expires", days, *options
                 self.client("operator", "renew", file, *signing, "--out", renewed[old])
             Path(shutil.copy(renewed[old], self.new_path())).replace(file)
 

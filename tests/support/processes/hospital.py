@@ -27,7 +27,7 @@ class Hospital:
         self.run("key", "export", key, "--out", public)
         self.run("seal", plain, "--to", public, "--out", sealed, "--name", DATA, "--classification", "research")
         self.run("data", "push", sealed)
-        self.run("service", "create", self._next_version(), "--key", key, "--until", _TERM, "--replicas", 1)
+        self.run("service", "create", self._next_version(), "--key", key, "--expires", _TERM, "--replicas", 1)
         self._grant()
 
     def admit(self, name: str) -> None:
@@ -52,7 +52,7 @@ class Hospital:
         self.run("service", "update", self._next_version(), *options)
 
     def renew(self) -> None:
-        self.move_to_the_newest_epoch("--until", _TERM)
+        self.move_to_the_newest_epoch("--expires", _TERM)
         self._grant()
 
     def check(self) -> None:
@@ -80,5 +80,5 @@ class Hospital:
 
     def _grant(self) -> None:
         self.run(
-            "grant", "create", DATA, "--to", "alice", "--until", _TERM, "--region", REGION, "--output", "out.txt=16"
+            "grant", "create", DATA, "--to", "alice", "--expires", _TERM, "--region", REGION, "--output", "out.txt=16"
         )

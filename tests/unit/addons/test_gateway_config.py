@@ -67,7 +67,7 @@ def test_allow_prints_a_token_that_is_stored_only_as_a_digest(tmp_path, capsys):
     first = capsys.readouterr().out.strip().encode()
     file.write_text(f"# my comment\n{file.read_text()}")
     file.chmod(0o640)
-    assert gateway("allow b --key app --action decrypt --until 2100-01-01T00:00:00Z") == 0
+    assert gateway("allow b --key app --action decrypt --expires 2100-01-01T00:00:00Z") == 0
     second = capsys.readouterr().out.strip().encode()
     config = parse_config(file.read_bytes())
     assert config.keys["app"].reuse == 300
@@ -91,7 +91,7 @@ def test_allow_prints_a_token_that_is_stored_only_as_a_digest(tmp_path, capsys):
         ("allow b --key app --classification personal", "another classification"),
         ("allow b --key app --action sign", "unknown action"),
         ("allow B --key app", "bad name"),
-        ("allow b --key app --until 2001-01-01T00:00:00Z", "has passed"),
+        ("allow b --key app --expires 2001-01-01T00:00:00Z", "has passed"),
         ("revoke b", "no such caller"),
         ("revoke a --config missing.toml", "is missing"),
         ("serve --tls-key a", "give both"),

@@ -55,7 +55,7 @@ def test_the_overview_fits_one_screen_and_names_every_command():
     assert len(lines) <= 23  # the shell's prompt takes one more
     assert max(map(len, lines)) < 80
     described = {line.split()[0] for line in said("keyquorum", "--help-all").splitlines() if line.startswith("  ")}
-    assert described == {name for name, each in PROGRAM.commands.items() if not each.replaced_by}
+    assert described == set(PROGRAM.commands)
     assert described <= set(" ".join(lines).split())
 
 
@@ -74,26 +74,13 @@ def test_every_program_prints_its_version(program):
     assert said(program, "--version") == f"{program} {keyquorum.__version__}\n"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("program", APPS)
-def test_a_replaced_command_is_not_listed_and_names_one_that_exists(program):
-    commands = dict(every_command(typer.main.get_command(APPS[program])))
-    for words, command in commands.items():
-        if command.hidden:
-            assert commands[words[:-1]].hidden or f"\n  {words[-1]} " not in said(program, *words[:-1], "-h")
-            instead = said(program, *words, "-h").partition(f"Use `{program} ")[2].partition("`")[0]
-            new = tuple(word for word in instead.split() if word.islower() and not word.startswith("-"))
-            assert instead
-            assert not commands[new].hidden
-
-
 @pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "offered"),
     [
         ("keyquorum jo", ["join", "job"]),
-        ("keyquorum job re", ["result"]),  # `job revoke` is replaced
+        ("keyquorum job re", ["result"]),
         ("keyquorum job submit --cl", ["--classification"]),
         ("keyquorum-custodian qua", ["quarantine"]),
         ("keyquorum-coordinator ledger v", ["verify"]),
@@ -115,7 +102,7 @@ def test_bash_completes_commands_and_options(line, offered):
     assert done.stdout.split() == offered
 
 
-@pytest.mark.parametrize("word", ["--help", "-h", "--version", "version"])
+@pytest.mark.parametrize("word", ["--help", "-h", "--version"])
 def test_help_and_version_load_only_the_table(word):
     modules, printed = imported_by("keyquorum.cli", word)
     assert printed == said("keyquorum", word)
@@ -169,7 +156,7 @@ def test_the_builders_of_images_warn_of_a_repeated_option(monkeypatch, capsys):
     assert capsys.readouterr().err.count("warning: --out takes one value") == 2
 
 
-def test_a_plain_line_with_a_repeated_option_warns_without_its_values(tmp_path, capsys):
+def test_a_repeated_option_warns_without_its_values(tmp_path, capsys):
     assert keyquorum.cli.run(["key", "list", "--profile", "first", f"--profile={tmp_path}/second.toml"]) == 1
     warning, *error = capsys.readouterr().err.splitlines()
     assert warning == "warning: --profile takes one value, but was given 2 times. Only the last counts."
@@ -179,7 +166,7 @@ def test_a_plain_line_with_a_repeated_option_warns_without_its_values(tmp_path, 
 @pytest.mark.parametrize(
     "line",
     [
-        "grant create cohort --to bob --until 1d --output a=1KiB --output a=1GiB",
+        "grant create cohort --to bob --expires 1d --output a=1KiB --output a=1GiB",
         "grant request bob/cohort . --output a=1KiB --output a=1GiB",
         "roster change roster.json --operator-key key --out next --address a=none --address a=host:1",
     ],

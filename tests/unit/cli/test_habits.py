@@ -23,7 +23,6 @@ from keyquorum_runtime.terminal.durations import duration, duration_option, expi
 from keyquorum_runtime.terminal.wrapping import wrapped_to
 
 ROOT = Path(__file__).parents[3]
-ALIASES = {"--until", "--not-after", "--days", "--for", "--why", "--regions", "--purposes", "--interval", "--reject"}
 
 
 @pytest.fixture
@@ -75,9 +74,8 @@ def test_a_global_profile_reaches_the_command_that_needs_one(run, tmp_path):
 
 
 @pytest.mark.slow
-def test_an_old_flag_is_only_an_alias(options):
-    assert [name for name, option in options.items() if option.opts[0] in ALIASES] == []
-    assert {flag for option in options.values() for flag in option.opts} >= ALIASES
+def test_an_option_has_one_long_name(options):
+    assert [name for name, option in options.items() if sum(flag.startswith("--") for flag in option.opts) > 1] == []
 
 
 @pytest.mark.slow

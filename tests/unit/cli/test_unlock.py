@@ -135,7 +135,7 @@ def test_lock_ends_it_also_for_programs_that_still_run(file, capsys):
 
 def test_it_ends_on_time_although_it_is_in_use(file):
     keys, keeper = unlocked(file), keeper_of(file)
-    run(["unlock", str(file), "--passphrase-file", str(file.with_name("words")), "--for", "1s"])
+    run(["unlock", str(file), "--passphrase-file", str(file.with_name("words")), "--expires", "1s"])
     wait_for_end(keeper)
     while keys.identity.line.ask(b"sign", b""):
         time.sleep(0.05)
@@ -191,7 +191,7 @@ def test_bad_requests_do_not_disturb_it(file):
 @pytest.mark.quick
 def test_a_wrong_passphrase_or_time_unlocks_nothing(file, monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "wrong")
-    assert [run(["unlock", str(file), "--for", each]) for each in ("1h", "never", "25h", "soon")] == [1, 2, 2, 2]
+    assert [run(["unlock", str(file), "--expires", each]) for each in ("1h", "never", "25h", "soon")] == [1, 2, 2, 2]
     assert calls.listed() == []
 
 

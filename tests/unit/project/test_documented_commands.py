@@ -1,4 +1,4 @@
-"""Tests that every command in the documentation exists, is not replaced, and has the options shown there."""
+"""Tests that every command in the documentation exists, and has the options shown there."""
 
 from __future__ import annotations
 
@@ -54,7 +54,6 @@ def check(line: str) -> None:
         name = words.pop(0)
         assert name in here.commands, f"{line}: no command {name!r}"
         here = here.commands[name]
-        assert not here.hidden, f"{line}: {name!r} is replaced"
     alone = getattr(here, "invoke_without_command", False)
     assert alone or words or not hasattr(here, "commands"), f"{line}: a group, not a command"
     known = {option for each in here.params for option in each.opts} | {"--help"}

@@ -202,7 +202,7 @@ async def command(coordinator: FakeCoordinator, tmp_path: Path, *lines: list[str
 async def test_a_job_from_submission_to_files(world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     coordinator = FakeCoordinator(world)
     folder = job_folder(tmp_path / "job")
-    submit = ["job", "submit", str(folder), "--key", "demo", "--region", "eu", "--not-after", "2h", "--json"]
+    submit = ["job", "submit", str(folder), "--key", "demo", "--region", "eu", "--expires", "2h", "--json"]
     assert await command(coordinator, tmp_path, [*submit, "--wait", "--out", str(tmp_path / "out")]) == [0]
     out = json.loads(capsys.readouterr().out)
     assert out["state"] == "completed"

@@ -36,7 +36,6 @@ def allow(
         str | None,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="When the token expires, such as 90d or 2030-01-31T12:00:00Z. Default: never.",
         ),

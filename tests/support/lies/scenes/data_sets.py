@@ -151,7 +151,7 @@ DATA_SETS = [
         prepare=new_key,
         ways={
             "data_migrate": lambda me: me.client.data_migrate(me.name),
-            "data migrate": printed("data migrate --key {name} --wait 1s"),
+            "data migrate": printed("data migrate --key {name} --timeout 1s"),
         },
         own=False,
     ),
@@ -169,7 +169,7 @@ DATA_SETS = [
     Changing(
         prepare=_granted_and_replaced,
         done=_is_granted,
-        ways={"grant_create": _grant, "grant create": command("grant create {name} --to {to} --until 1h")},
+        ways={"grant_create": _grant, "grant create": command("grant create {name} --to {to} --expires 1h")},
     ),
     Changing(
         prepare=requested,

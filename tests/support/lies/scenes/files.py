@@ -137,7 +137,7 @@ FILES = [
         done=lambda me: bool(_notice(me, "until")),
         ways={
             "data_postpone": lambda me: me.client.data_postpone(KEY, 1, in_an_hour()),
-            "data postpone": command(f"data postpone --key {KEY} --epoch 1 --for 1d"),
+            "data postpone": command(f"data postpone --key {KEY} --epoch 1 --expires 1d"),
         },
     ),
 ]

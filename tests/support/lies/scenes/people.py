@@ -213,7 +213,7 @@ TEAMS = [
         done=lambda me: _delegation(me) is not None,
         ways={
             "team_add": _delegate,
-            "team add": lambda me: me.run(f"team add {{name}} --until 1h --issuer a --claim sub={me.name}"),
+            "team add": lambda me: me.run(f"team add {{name}} --expires 1h --issuer a --claim sub={me.name}"),
         },
     ),
     Changing(

@@ -23,7 +23,6 @@ def migrate(
         str | None,
         typer.Option(
             "--timeout",
-            "--wait",
             metavar="DURATION",
             help="How long to wait for a key's renewal and for its backups, such as 2h. Default: no limit in a"
             " terminal, otherwise 1m.",
@@ -45,8 +44,11 @@ def migrate(
     """
     from dataclasses import replace
 
+    from keyquorum_runtime.rpc.retry import Backoff
+
     patience = duration(wait) if wait else math.inf if sys.stdin.isatty() else _SCRIPT_SECONDS
-    deadline, pause, moved, announced = time.monotonic() + patience, _FIRST_PAUSE, [], set()
+    deadline, moved, announced = time.monotonic() + patience, [], set()
+    backoff = Backoff(first=_FIRST_PAUSE, factor=1.2, longest=_LONGEST_PAUSE)
     with output.client_of(profile, passphrase_file) as client:
         while True:
             outcome = client.data_migrate(key or None, require_backups=not without_backups)
@@ -59,8 +61,7 @@ def migrate(
                 if item not in announced:
                     output.note(f"Waiting for {item}.")
             announced = set(outcome.blocked)
-            time.sleep(max(0.0, min(pause, deadline - time.monotonic())))
-            pause = min(_LONGEST_PAUSE, 1.2 * pause)
+            time.sleep(max(0.0, min(backoff.next_pause(), deadline - time.monotonic())))
     if as_json:
         output.emit(replace(outcome, moved=moved).as_dict())
     else:

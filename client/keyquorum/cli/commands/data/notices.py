@@ -113,7 +113,6 @@ def postpone(
         str,
         typer.Option(
             "--expires",
-            "--for",
             metavar="TIME",
             help="When the postponement expires: a time, or a duration up to 366d. 0 withdraws it.",
         ),

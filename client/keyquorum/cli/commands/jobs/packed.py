@@ -35,7 +35,6 @@ def pack(
         str | None,
         typer.Option(
             "--expires",
-            "--not-after",
             metavar="TIME",
             help="The job must run before this time: ISO 8601, or a duration such as 7d. Default: a day.",
         ),

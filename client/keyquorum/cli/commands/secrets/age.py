@@ -19,7 +19,6 @@ def recipient(
         str | None,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="When it expires: a date, or a duration up to 366d. Default: with the sealing key.",
         ),

@@ -53,7 +53,6 @@ def create(
         str,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="When the service expires: an ISO 8601 time, or a duration from now, such as 10d.",
         ),
@@ -84,7 +83,6 @@ def update(
         str | None,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="A new expiry: an ISO 8601 time, or a duration from now. Default: unchanged.",
         ),

@@ -24,7 +24,6 @@ def ask(
         str | None,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="When the approval expires: a time, or a duration from now. Default: 1h, or with the job.",
         ),

@@ -19,7 +19,6 @@ def create(
         str,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="When the grant expires: an ISO 8601 time, or a duration from now, such as 30d.",
         ),

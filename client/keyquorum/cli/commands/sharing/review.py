@@ -33,7 +33,6 @@ def request(
         str,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="When the grant expires: an ISO 8601 time, or a duration from now.",
         ),

@@ -22,7 +22,6 @@ def add(
         str,
         typer.Option(
             "--expires",
-            "--until",
             metavar="TIME",
             help="When the delegation expires: an ISO 8601 time, or a duration from now, such as 90d.",
         ),
