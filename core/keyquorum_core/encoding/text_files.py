@@ -1,8 +1,7 @@
-"""Decodes text and TOML files that people edit, in UTF-8, UTF-16 or UTF-32. Signed bytes are never read this way."""
+"""Decodes text and TOML files that people edit. Signed bytes are never read this way."""
 
 from __future__ import annotations
 
-import codecs
 import re
 import tomllib
 import unicodedata
@@ -12,37 +11,27 @@ from typing import Final
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 
-_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it starts with
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-    (rb"(?:[^\0]\0){2}", "utf-16-le"),
-    (rb"(?:\0[^\0]){2}", "utf-16-be"),
-)
 _LOOKALIKE: Final = "[\t\u00a0\u2000-\u200b\u2018-\u201f\u202f\u3000\ufeff]"
 
 
-def evident_encoding(start: bytes) -> str | None:
-    """The encoding that a file's first four bytes show: by a byte-order mark, or by the zero bytes of UTF-16."""
-    return next((name for mark, name in _MARKS if re.match(mark, start)), None)
-
-
 def decode_text(data: bytes, what: str) -> str:
-    """Decodes UTF-8, UTF-16 or UTF-32. All lines then end with a line feed. Raises :class:`MalformedError`."""
-    encoding = evident_encoding(data) or "utf-8"
+    """Decodes UTF-8, with or without a byte-order mark. All lines then end with a line feed.
+
+    Raises :class:`MalformedError` for any other encoding."""
+    # UTF-16 without a byte-order mark can be valid UTF-8, with a zero byte beside each letter.
+    if b"\0" in data:
+        raise _not_utf8(what, "zero bytes, as in UTF-16")
     try:
-        return re.sub(r"\r\n?", "\n", data.decode(encoding))
+        return re.sub(r"\r\n?", "\n", data.decode("utf-8-sig"))
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"{what} has an unknown encoding",
-            expected="UTF-8 or UTF-16",
-            actual=f"other bytes in line {line}",
-            next_step="Save the file as UTF-8.",
-        ) from None
+        raise _not_utf8(what, f"other bytes in line {line}") from None
+
+
+def _not_utf8(what: str, actual: str) -> MalformedError:
+    return MalformedError(
+        Reason.MALFORMED, f"{what} is not UTF-8 text", actual=actual, next_step="Save the file as UTF-8."
+    )
 
 
 def lookalike_advice(character: str) -> str:

@@ -43,9 +43,9 @@ def test_a_second_document_is_not_ignored():
         load_document(b"a: 1\n---\na: 2", "file")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_every_way_to_save_unicode_is_read(encoding, end):
+def test_every_way_to_save_utf8_is_read(encoding, end):
     def saved(text):
         return text.replace("\n", end).encode(encoding)
 
@@ -53,6 +53,13 @@ def test_every_way_to_save_unicode_is_read(encoding, end):
     assert load_document(saved("# x\na: Zoë\n"), "file") == {"a": "Zoë"}
     assert load_document(saved('{\n\t"a": "\\ud83d\\ude00"\n}'), "file") == {"a": "😀"}
     assert parse_pipeline(saved('name = "t"\ncolumns.a.do = "keep"\n')).name == "t"
+
+
+@pytest.mark.parametrize("load", [parse_toml, load_document])
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+def test_another_encoding_is_refused_with_the_remedy(load, encoding):
+    with pytest.raises(MalformedError, match=r"is not UTF-8.*UTF-16.*Save the file as UTF-8"):
+        load("a: 1".encode(encoding), "file")
 
 
 @pytest.mark.parametrize(

@@ -23,11 +23,24 @@ from keyquorum.addons.prepare.input_settings import SEPARATORS, InputSettings, n
 from keyquorum.addons.prepare.reading import grid
 from keyquorum.addons.prepare.reading.table import ColumnRequest, Table, refusal
 from keyquorum.addons.prepare.reading.values import ENCODING_ADVICE
-from keyquorum_core.encoding.text_files import evident_encoding
 
 _START: Final = 1 << 20
 """The header must end within this many bytes."""
 _MAX_CELLS: Final = 1 << 14
+_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose mark it starts with
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+    (rb"(?:[^\0]\0){2}", "utf-16-le"),
+    (rb"(?:\0[^\0]){2}", "utf-16-be"),
+)
+
+
+def _evident_encoding(start: bytes) -> str | None:
+    """The encoding that a file's first four bytes show. Spreadsheets export tables as UTF-16."""
+    return next((name for mark, name in _MARKS if re.match(mark, start)), None)
 
 
 def utf8_pieces(file: BinaryIO, code_page: str) -> Iterator[bytes]:
@@ -36,7 +49,7 @@ def utf8_pieces(file: BinaryIO, code_page: str) -> Iterator[bytes]:
     A byte-order mark overrules ``code_page``. Without either, the bytes are passed on and the caller checks them.
     """
     size = os.fstat(file.fileno()).st_size
-    encoding = codecs.lookup(evident_encoding(file.read(4)) or code_page or "utf-8").name
+    encoding = codecs.lookup(_evident_encoding(file.read(4)) or code_page or "utf-8").name
     decoder = codecs.getincrementaldecoder(encoding)()
     doubtful = not encoding.startswith("utf")
     file.seek(0)
