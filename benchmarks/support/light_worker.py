@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import random
 import re
 from collections import Counter
 from collections.abc import Iterator
@@ -31,6 +30,7 @@ from keyquorum_gpu_worker.jobs.plaintext import EncryptedArtifact, seal_log, sea
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import hint, part
 
 _CLAIM_SECONDS = 120
@@ -102,16 +102,15 @@ class LightWorker:
 
     async def serve(self) -> None:
         """Claims and runs jobs until it is cancelled, with the pauses of a real worker."""
-        pause = 0.2
+        backoff = Backoff(first=0.2, longest=_LONGEST_PAUSE)
         try:
             while True:
                 try:
                     await self._one()
-                    pause = 0.2
+                    backoff.reset()
                 except KeyquorumError as error:
                     self._fleet.errors[f"{error.reason}: {_NAMES.sub('N', error.message)[:60]}"] += 1
-                    await asyncio.sleep(pause * random.uniform(0.75, 1.25))  # noqa: S311 - spreads callers
-                    pause = min(_LONGEST_PAUSE, 2 * pause)
+                    await backoff.wait()
         finally:
             await self._link.close()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import random
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -36,6 +35,7 @@ from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_gpu_worker.sandbox import spare
 from keyquorum_gpu_worker.sandbox.scratch import choose_base, protection_of, sweep
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, part, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.expiry import DailyWarnings, own_expiry
@@ -193,20 +193,19 @@ class Worker:
     async def serve(self, ended: Callable[[JobEnd], None]) -> None:
         """Run jobs from the queue until the worker drains or is cancelled. Errors are logged, and the worker tries
         again after a pause."""
-        pause = 0.2
+        backoff = Backoff(first=0.2, longest=_LONGEST_PAUSE)
         while not self._draining:
             try:
                 spare.prepare()
                 if self._has_run:  # before that, the template is still starting
                     spare.prepare_copy()
                 ended(await self.one())
-                pause = 0.2
+                backoff.reset()
             except JobLostError as error:
                 self._log.warning("job lost", why=error.message, **error.details)
             except KeyquorumError as error:
                 self._log.error("cannot run jobs at present; trying again after a pause", **error.as_dict())
-                await asyncio.sleep(pause * random.uniform(0.75, 1.25))  # noqa: S311 - spreads callers
-                pause = min(_LONGEST_PAUSE, 2 * pause)
+                await backoff.wait()
 
     def drain(self) -> bool:
         """Take no more jobs. Returns whether a job is running, which may end."""
@@ -225,7 +224,7 @@ class Worker:
     async def claim(self, job_id: str = "", room: pb.Room | None = None) -> UnverifiedValue[pb.Job]:
         """Claim a job. Without ``job_id``, this waits for one, which must fit into ``room``."""
         away = False
-        pause = 0.2
+        backoff = Backoff(first=0.2, longest=_LONGEST_PAUSE)
         while True:
             await self._refresh()
             link = self._connect()
@@ -254,8 +253,7 @@ class Worker:
                 if not away:
                     self._log.warning("waiting for the coordinator", **error.as_dict())
                 away = True
-                await asyncio.sleep(pause)
-                pause = min(_LONGEST_PAUSE, 2 * pause)
+                await backoff.wait()
             else:
                 if hint(response).job.job_id:
                     return part(response, lambda each: each.job)

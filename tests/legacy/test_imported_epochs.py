@@ -117,7 +117,7 @@ async def test_a_quorum_reads_before_the_import_and_writes_after_it(older, monke
     async with connect(older) as client:
         with monkeypatch.context() as patch:
             patch.setattr(keyring, "get_key", then_import)
-            patch.setattr(keyring, "_IMPORT_PAUSES", (0,))
+            patch.setattr(keyring, "_IMPORT_RETRIES", 1)
             await client.key_export("key-1")  # it waits for the import
         assert (await client.status()).not_promised == ()
         withhold_statements(older, "is-1")

@@ -24,7 +24,7 @@ from tests.support.scenes.transitions import add_witness, enter_offers, next_ros
 
 __all__ = ["older"]
 pytestmark = pytest.mark.slow
-PAUSES = keys._IMPORT_PAUSES
+PAUSES = keys._IMPORT_RETRIES
 
 
 @pytest.mark.quick
@@ -69,7 +69,7 @@ async def test_a_packed_job_waits_for_the_import(older, tmp_path, monkeypatch):
         keep_back_the_list_of(patch, "is-1")
         await bed.next_roster(older, oldest_release=RELEASE)
     monkeypatch.setattr(keys, "get_key", then_import)
-    monkeypatch.setattr(keys, "_IMPORT_PAUSES", (0,))
+    monkeypatch.setattr(keys, "_IMPORT_RETRIES", 1)
     async with connect(older) as client:
         assert (await client.submit_packed(file)).id == job
 
@@ -79,7 +79,7 @@ async def test_the_import_is_decided_while_a_client_waits_for_it(older, monkeypa
         keep_back_the_list_of(patch, "is-1")
         await bed.next_roster(older, oldest_release=RELEASE)
     await older.running.server.changes.take_offers()  # as the coordinator's own loop does
-    monkeypatch.setattr(keys, "_IMPORT_PAUSES", PAUSES)
+    monkeypatch.setattr(keys, "_IMPORT_RETRIES", PAUSES)
     async with connect(older) as client:
         assert (await client.key_export("key-1")).epoch == 1
         assert (await client.key("key-1")).state == "active"

@@ -29,9 +29,10 @@ from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, shown, to_verify
 
-_PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
+_RETRIES: Final = 4
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
 _OF_PRESENT_OWNERS: Final = "withdrawal", "approval", "cipher", "delegations"
 """With an earlier key file, these changes would be valid, and leave all of the present identity as it is."""
@@ -166,7 +167,8 @@ class ClusterChanges:
 
     async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
         """:meth:`ask` until a quorum agrees on the newest change of each topic. Raises ``NO_QUORUM``."""
-        topics, pauses = tuple(topics), iter(_PAUSES)
+        topics = tuple(topics)
+        backoff = Backoff(retries=_RETRIES, first=0.05, factor=3.5, longest=1.0)
         while True:
             reading = await self.ask(topics, [self._after] if self._after else (), contents=contents)
             if self._after:
@@ -178,9 +180,8 @@ class ClusterChanges:
                 # A liar could side with another honest custodian in each topic, and show a state that never existed.
                 reading.statements.agreed("what is in force", lambda each: tuple(one.newest for one in each.topics))
             except KeyquorumError:
-                if (pause := next(pauses, None)) is None:
+                if not await backoff.wait():
                     raise
-                await asyncio.sleep(pause)
             else:
                 return reading
 

@@ -27,9 +27,10 @@ from keyquorum.data_migration.outcome import Migration, MigrationItem
 from keyquorum.services.methods import ServiceMethods
 from keyquorum.services.record import ServiceRecord
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.waiting import end_tasks
 
-_PAUSES: Final = (0.5, 1.5)
+_RETRIES: Final = 2
 """Seconds between looks at what is still registered. A custodian outside the quorum may be a moment behind."""
 
 
@@ -117,11 +118,11 @@ class MigrationMethods:
             outcome.blocked.append(MigrationItem("key", key_id, key_id, str(cover)))
             return
         failed = await _run(due, key_id, outcome)
-        for pause in (*(_PAUSES if due and not failed else ()), 0):
+        backoff = Backoff(retries=_RETRIES if due and not failed else 0, first=0.5, factor=3)
+        while True:
             dependents = [row for row in await self._dependents(key_id) if row.epoch < newest.epoch]
-            if not any(row.files > row.secrets + row.keys for row in dependents):
+            if not any(row.files > row.secrets + row.keys for row in dependents) or not await backoff.wait():
                 break
-            await asyncio.sleep(pause)
         for row in dependents:
             outcome.left.extend(_unreached(row, holdings, failed))
             if row.jobs:

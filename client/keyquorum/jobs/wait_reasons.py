@@ -10,6 +10,7 @@ from keyquorum.cluster.connection import ClientConnection
 from keyquorum.cluster.progress import WAITING, Progress, ProgressCallback
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import shown
 
 _LOG = logging.getLogger("keyquorum")
@@ -30,14 +31,14 @@ async def reason_of(connection: ClientConnection, job_id: str) -> str:
 
 async def log_reasons(connection: ClientConnection, job_id: str) -> None:
     """Warns of each new reason. Runs until it is cancelled."""
-    pause, logged = FIRST_SECONDS, ""
+    backoff = Backoff(first=FIRST_SECONDS, longest=_LONGEST_SECONDS)
+    logged = ""
     while True:
-        await asyncio.sleep(pause)
+        await asyncio.sleep(backoff.next_pause())
         reason = await reason_of(connection, job_id)
         if reason not in ("", logged):
             _LOG.warning("job %s waits for %s", job_id, reason)
             logged = reason
-        pause = min(2 * pause, _LONGEST_SECONDS)
 
 
 def logged_waits() -> ProgressCallback:

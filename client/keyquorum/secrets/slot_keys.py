@@ -30,6 +30,7 @@ from keyquorum_core.release.key_request import KeyRequest, sign_key_request
 from keyquorum_core.release.reserve_copy import reserve_digest
 from keyquorum_core.release.slot_answers import SlotAnswers
 from keyquorum_core.release.slots import SLOT_BYTES, SlotScope, most_slots, new_slots
+from keyquorum_runtime.rpc.retry import Backoff
 
 _FIRST_PAUSE: Final = 5.0
 _LONGEST_PAUSE: Final = 60.0
@@ -68,7 +69,7 @@ class _Failures:
 
     def __init__(self) -> None:
         self.error: KeyquorumError | None = None
-        self._pause = _FIRST_PAUSE
+        self._backoff = Backoff(first=_FIRST_PAUSE, longest=_LONGEST_PAUSE)
         self._until = 0.0
 
     def pauses(self) -> bool:
@@ -77,7 +78,7 @@ class _Failures:
     def note[Error: KeyquorumError](self, error: Error) -> Error:
         self.error = error
         if not self.pauses():
-            self._until, self._pause = time.monotonic() + self._pause, min(2 * self._pause, _LONGEST_PAUSE)
+            self._until = time.monotonic() + self._backoff.next_pause()
         return error
 
 

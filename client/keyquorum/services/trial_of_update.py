@@ -15,6 +15,7 @@ from typing import Final
 from keyquorum.services.record import ServiceRecord
 from keyquorum_core.errors import Reason, StateError, UnavailableError, printable
 from keyquorum_core.times import duration
+from keyquorum_runtime.rpc.retry import Backoff
 
 _LOG = logging.getLogger("keyquorum")
 _LOOK_SECONDS: Final = 0.5
@@ -34,7 +35,8 @@ async def wait_until_started(
 
     ``stored`` lists the owner's services. Raises :class:`StateError` (``JOB_FAILED``) if the version has failed, and
     :class:`UnavailableError`: ``UNSUPPORTED`` if no agent can try it, and ``TIMEOUT`` if it has not started in time."""
-    began, ready_since, pause = time.monotonic(), None, _LOOK_SECONDS
+    began, ready_since = time.monotonic(), None
+    backoff = Backoff(first=_LOOK_SECONDS, factor=1.1, longest=_LONGEST_PAUSE)
     earlier_ids, versions = {version.id for version in earlier}, earlier
     while True:
         if new.expected or new.running or any(version.running for version in versions):
@@ -49,7 +51,8 @@ async def wait_until_started(
         if new.state == "revoked":
             raise StateError(Reason.REVOKED, f"another command has revoked the new version of service {new.name}")
         if set(new.running) - set(new.starting):
-            ready_since, pause = ready_since or now, _LOOK_SECONDS
+            ready_since = ready_since or now
+            backoff.reset()
             if now - ready_since >= min_ready:
                 return new
         elif not (new.running or new.expected):
@@ -65,8 +68,8 @@ async def wait_until_started(
                 next_step="Check the agent's log, or repeat the update with a longer --timeout.",
             )
         else:
-            ready_since, pause = None, min(_LONGEST_PAUSE, 1.1 * pause)
-        await asyncio.sleep(pause)
+            ready_since = None
+        await asyncio.sleep(backoff.next_pause())
 
 
 def _require_idle(earlier: Sequence[ServiceRecord]) -> None:

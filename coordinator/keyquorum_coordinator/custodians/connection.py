@@ -33,6 +33,7 @@ from keyquorum_protos.v1.drills_pb2_grpc import CanaryFaultsStub
 from keyquorum_protos.v1.ledger_copies_pb2_grpc import LedgerCopiesStub
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within
 
@@ -399,7 +400,7 @@ class CustodianLink:
 
     async def _keep(self) -> None:
         """Probe the custodian, run the stream until it breaks, and repeat."""
-        backoff = _FIRST_BACKOFF
+        backoff = Backoff(first=_FIRST_BACKOFF, longest=_LONGEST_BACKOFF)
         while True:
             try:
                 await self.probe()
@@ -408,8 +409,7 @@ class CustodianLink:
                 self.last_error = error
                 self._fail_all(error)
                 self._heard.clear()
-                await set_within(self._heard, backoff)
-                backoff = min(2 * backoff, _LONGEST_BACKOFF)
+                await set_within(self._heard, backoff.next_pause())
                 continue
             if self._channel is None:
                 return
@@ -431,10 +431,9 @@ class CustodianLink:
             self.last_error = error
             self._broken(lane, error)
             if time.monotonic() - lane.started < 1.0:
-                await asyncio.sleep(backoff)
-                backoff = min(2 * backoff, _LONGEST_BACKOFF)
+                await backoff.wait()
             else:
-                backoff = _FIRST_BACKOFF
+                backoff.reset()
 
     def _broken(self, lane: StreamLane, error: KeyquorumError) -> None:
         """Handle requests without an answer after their stream broke. They are sent again when the connection is back,

@@ -28,6 +28,7 @@ from keyquorum_runtime.listeners.tunnel import (
     until_first,
 )
 from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.tls.certificates import name_of
 from keyquorum_runtime.tls.connections import OWN_CONNECTION, connector
@@ -84,7 +85,8 @@ class TunnelDialer:
 
     async def _search(self, address: str) -> None:
         """Connect again and again, because a load balancer can have more coordinators at any time."""
-        pause, lost = _FIRST_PAUSE, self._lost[address]
+        backoff = Backoff(first=_FIRST_PAUSE, longest=_SEARCH_SECONDS)
+        lost = self._lost[address]
         # A caller must name its server, and the roster does not say which coordinator has which address.
         for name in itertools.cycle(self._names):
             lost.clear()
@@ -92,15 +94,16 @@ class TunnelDialer:
             try:
                 # A coordinator can claim to be any number of coordinators.
                 if len(self._found[address]) < _MAX_COORDINATORS and await self._attempt(address, name):
-                    pause = _FIRST_PAUSE
+                    backoff.reset()
             except KeyquorumError as error:
                 self._note(address, error)
             except Exception as error:
                 report("connecting to a coordinator", secrets.token_hex(8), error)
             await asyncio.sleep(_FIRST_PAUSE)
             longest = _SEARCH_SECONDS if self.coordinators()[address] else _RETRY_SECONDS / len(self._names)
-            await set_within(lost, min(pause, longest))
-            pause = _FIRST_PAUSE if lost.is_set() else min(2 * pause, _SEARCH_SECONDS)
+            await set_within(lost, min(backoff.next_pause(), longest))
+            if lost.is_set():
+                backoff.reset()
 
     async def _attempt(self, address: str, name: str) -> bool:
         """Returns whether it found a coordinator that was not connected. Raises :class:`KeyquorumError`."""

@@ -27,6 +27,7 @@ from keyquorum_gpu_worker.config import load_tls
 from keyquorum_protos.v1.channels_pb2 import ChannelData, ProveRequest
 from keyquorum_protos.v1.channels_pb2_grpc import ChannelsStub
 from keyquorum_runtime.caller.channel import HANDSHAKE_SECONDS, Channel, Stream, carry
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import as_unverified, to_verify
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import end_tasks, set_within
@@ -122,15 +123,14 @@ class ChannelEnd:
         link = self._link
         recipient = hashlib.sha256(self._program.key.public).hexdigest()
         request = ProveRequest(job_id=self._program.binding.job_id, recipient_sha256=recipient)
-        pause = _FIRST_PAUSE
-        while pause < _LONGEST_PAUSE:
+        backoff = Backoff(retries=6, first=_FIRST_PAUSE)
+        while True:
             with suppress(StateError):
                 proof = to_verify(await link.unary(ChannelsStub(link.channel).Prove, request))
                 if proof.leaf != known_leaf and proof.leaf_proof:
                     return proof.leaf, proof.SerializeToString()
-            await asyncio.sleep(pause)
-            pause *= 2
-        raise StateError(Reason.NOT_FOUND, "the coordinator shows no cosigned release")
+            if not await backoff.wait():
+                raise StateError(Reason.NOT_FOUND, "the coordinator shows no cosigned release")
 
     async def _wait_at_other(self, name: str, address: str) -> None:
         config = replace(self._link.config, coordinator=address, coordinator_name=name)
@@ -144,19 +144,18 @@ class ChannelEnd:
         """Keep one stream waiting at this coordinator, and spare ones while callers arrive."""
         if not self._proof:
             await self._proved.wait()
-        pause = _FIRST_PAUSE
+        backoff = Backoff(first=_FIRST_PAUSE, longest=_LONGEST_PAUSE)
         spares: set[asyncio.Task[None]] = set()
         try:
             while True:
                 try:
                     await self._take_caller(link)
                 except KeyquorumError as error:
-                    if pause == _FIRST_PAUSE:
+                    if not backoff.pauses:
                         self._log.info("the channel does not wait at a coordinator", **error.as_dict())
-                    await asyncio.sleep(pause)
-                    pause = min(2 * pause, _LONGEST_PAUSE)
+                    await backoff.wait()
                 else:
-                    pause = _FIRST_PAUSE
+                    backoff.reset()
                     self._add_spares(link, spares)
         finally:
             await end_tasks(spares)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from dataclasses import dataclass
 
 from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
@@ -21,6 +20,7 @@ from keyquorum_gpu_worker.cluster.connection import CoordinatorLink
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2 import StateRequest
 from keyquorum_runtime.rpc.changes import question_message
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, to_verify
 
 
@@ -82,7 +82,7 @@ async def confirm(link: CoordinatorLink, rules: EpochRules, roster: Roster, *, p
     if link.confirmed.use(roster.digest + epoch.digest):
         return
     may_be_older = then is None or not then.cluster_id
-    deadline, pause = time.monotonic() + patience, 0.25
+    backoff = Backoff.within(patience, first=0.25)
     while True:
         question = Question(secrets.token_hex(16), changes=(epoch.digest,), keys=(epoch.name,))
         answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question_message(question))))
@@ -93,7 +93,7 @@ async def confirm(link: CoordinatorLink, rules: EpochRules, roster: Roster, *, p
         if _is_real(epoch, rules.quorum, found, roster.quorum_of(), may_be_older=may_be_older):
             link.confirmed[roster.digest + epoch.digest] = True  # the coordinator could be hiding a later roster
             return
-        if time.monotonic() + pause > deadline:
+        if not await backoff.wait():
             raise UnavailableError(
                 Reason.NO_QUORUM,
                 f"no quorum of custodians confirms the certificate of epoch {epoch.epoch} of key {epoch.key_id}",
@@ -103,8 +103,6 @@ async def confirm(link: CoordinatorLink, rules: EpochRules, roster: Roster, *, p
                 " may be hostile.",
                 details=found.problems,
             )
-        await asyncio.sleep(pause)
-        pause = min(5.0, 2 * pause)
 
 
 def _is_real(

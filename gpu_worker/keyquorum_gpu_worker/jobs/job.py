@@ -52,7 +52,7 @@ from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.sandbox.early_start import HeadStart
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
-from keyquorum_runtime.rpc.retry import insist
+from keyquorum_runtime.rpc.retry import Backoff, insist
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, ignored, shown, to_verify
 
 __all__ = ["JobLostError", "Surroundings", "run_one"]
@@ -329,21 +329,19 @@ class _Work:
         self, documents: JobDocuments, keys: JobKeys, roster: Roster
     ) -> tuple[Combination, QuorumLease]:
         """A run belongs to ``keys``. A liar could have it entered, and then give no share while another is away."""
-        deadline, pause = time.monotonic() + _RUN_SECONDS, 0.5
+        backoff = Backoff.within(_RUN_SECONDS, first=0.5, longest=_LONGEST_PAUSE)
         while True:
             try:
                 return await self._obtain_key(documents, keys, roster)
             except KeyquorumError as error:
                 if not self._data.spends_run or not may_get_quorum(error, documents.rules.quorum):
                     raise
-                if self._stop.is_set() or time.monotonic() + pause > deadline:
-                    raise
-                self._with.said("waiting for custodians, to keep the grant's run", error.as_dict())
-                self._data = JobData(self._with)  # parts and limits must be those of the release that succeeds
-                await asyncio.sleep(pause)
                 if self._stop.is_set():
                     raise
-            pause = min(2 * pause, _LONGEST_PAUSE)
+                self._with.said("waiting for custodians, to keep the grant's run", error.as_dict())
+                if not await backoff.wait() or self._stop.is_set():
+                    raise
+                self._data = JobData(self._with)  # parts and limits must be those of the release that succeeds
             roster = await self._newest_roster()
 
     async def _obtain_key(

@@ -127,7 +127,7 @@ async def test_the_console_replaces_no_owner_that_its_page_did_not_show(founded)
 
 async def test_a_kept_key_ends_whichever_error_hides_the_rotation(scene, monkeypatch):
     """The coordinator sends the old certificate, and stops answering once a quorum has stated the new one."""
-    monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", (0.05, 0.2, 0.5, 1.0))  # the fixture has removed them
+    monkeypatch.setattr("keyquorum.cluster.keys._RETRIES", 4)  # the fixture has removed them
     left = list(await scene.epochs())
 
     def edit(answer):

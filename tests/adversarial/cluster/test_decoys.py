@@ -335,7 +335,7 @@ def deny_erasure(me, monkeypatch, epoch):
         return statements
 
     monkeypatch.setattr(ClusterChanges, "about_keys", with_a_liar)
-    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
+    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_RETRIES", 0)
 
 
 def test_one_custodian_cannot_deny_an_erasure(me, monkeypatch):

@@ -89,7 +89,7 @@ class Scene:
 
 @pytest.fixture
 async def scenes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Callable[[Committee], Scene]]:
-    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", ())
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", 0)
     monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.APPROVAL_POLL", 0.0)
     # Do not wait for a custodian that goes silent after its admin approved.
     monkeypatch.setattr(

@@ -238,7 +238,7 @@ async def test_a_slow_repair_holds_up_no_later_round(four):
 @pytest.mark.parametrize(("step", "who"), [("restore", "fr-1"), ("propose", "fr-1"), ("give", "de-1")])
 async def test_a_repair_is_tried_again_without_the_liars_admin(four, monkeypatch, step, who):
     repaired = await lose(four, "fr-1")
-    monkeypatch.setattr(driver, "_RETRIES", ())
+    monkeypatch.setattr(driver, "_RETRIES", 0)
     monkeypatch.setattr(rebuild, "_FIRST_PAUSE", 0.5)
     refuses(four, "propose", MY_ADMIN)
     with refuses(four, step, UnavailableError(Reason.UNAVAILABLE, "it restarts"), who):

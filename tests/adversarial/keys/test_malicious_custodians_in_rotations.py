@@ -51,16 +51,15 @@ def bare(envelope, payload_type):
 
 
 async def test_a_coordinator_cannot_waive_the_signatures(committee):
-    """A coordinator of release 0.3 asks for that first, and repeats the steps after this refusal."""
     make, service = Make.rotate(committee, "key-1"), CeremoniesService(committee.open(ME))
 
     async def is_refused(step, **members):
-        request = getattr(pb, f"{step}Request")(ceremony_id=make.id, unsigned=True, **members)
+        request = getattr(pb, f"{step}Request")(ceremony_id=make.id, **members)
         with pytest.raises(RefusedError) as caught:
             await getattr(service, step)(request, None)
         assert caught.value.reason is Reason.SIGNATURE_MISSING
 
-    answer = await service.Propose(pb.ProposeRequest(plan=make.envelope, ceremony_keys=True, unsigned=True), None)
+    answer = await service.Propose(pb.ProposeRequest(plan=make.envelope, ceremony_keys=True), None)
     assert open_envelope(answer.statement, CEREMONY_KEY_TYPE, committee.roster.custodian(ME).identity, "the key")
     await is_refused("Share", keys=[bare(each, CEREMONY_KEY_TYPE) for each in make.propose().keys.values()])
     await is_refused("Deliver", headers=[bare(each, PARTS_TYPE) for each in make.share().headers])
@@ -125,7 +124,7 @@ def of_a_suite_that_no_one_has(twin, answer):
 @pytest.mark.parametrize("lie", [in_the_name_of_an_absent_one, of_a_suite_that_no_one_has])
 async def test_a_wrong_key_does_not_make_others_look_unavailable(five, tmp_path, monkeypatch, lie):
     monkeypatch.setattr(outer_kem, "_load_oqs", lambda: None)
-    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", ())
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", 0)
     make, database = Make.rotate(five, "key-1"), coordinator_database(five, tmp_path / "coordinator.db")
 
     class Link(links_with(Twin(five, make.plan, Phase(CeremonyKind.ROTATE, CeremonyStep.PROPOSE), lie))):

@@ -132,7 +132,7 @@ async def test_who_is_restarted_while_its_operator_is_asked_is_waited_for(
     """The coordinator waits longer than for a custodian that was never asked, because this one remembers the
     request.
     """
-    monkeypatch.setattr(driver, "_RETRIES", ())
+    monkeypatch.setattr(driver, "_RETRIES", 0)
     monkeypatch.setattr(driver, "APPROVAL_POLL", 0.01)
     asked = 0
 

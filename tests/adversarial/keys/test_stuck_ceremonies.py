@@ -104,7 +104,7 @@ async def test_a_replacement_ends_when_its_target_leaves(four):
 
 async def test_a_decided_rotation_ends_when_the_liars_are_replaced(tmp_path, monkeypatch):
     monkeypatch.setattr(Tending, "forever", AsyncMock())
-    monkeypatch.setattr(driver, "_RETRIES", ())
+    monkeypatch.setattr(driver, "_RETRIES", 0)
     names = [("ch-1", "CH"), ("de-1", "DE"), ("fr-1", "FR"), ("se-1", "SE"), ("is-1", "IS")]
     committee = found_committee(tmp_path / "custodians", names, {"at_least": 3})
     async with with_coordinator(committee, tmp_path / "coordinator") as five:

@@ -193,7 +193,7 @@ class Client:
     def install(self, patch) -> None:
         patch.setattr(agreement, "LedgerStatement", SimpleNamespace(verify=lambda statement, _: statement))
         patch.setattr(change_outcomes, "_LOG", SimpleNamespace(warning=lambda *_: None))
-        patch.setattr(keys, "_PAUSES", ())
+        patch.setattr(keys, "_RETRIES", 0)
         for module in (keys, outcomes):
             patch.setattr(module, "ClusterChanges", lambda *_: self)
         patch.setattr(held_epochs, "asyncio", _Now)

@@ -60,7 +60,7 @@ async def scene(template: Committee, tmp_path: Path, clock: Clock) -> AsyncItera
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", (0.05,))
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", 0)
     monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.APPROVAL_POLL", 0.05)
 
     async def never(self: Tending) -> None:

@@ -36,7 +36,7 @@ async def scene(tmp_path, monkeypatch) -> AsyncIterator[CeremonyScene]:
         """The tests start each round themselves."""
 
     monkeypatch.setattr(Tending, "forever", never)
-    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", ())
+    monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver._RETRIES", 0)
     committee = found_committee(tmp_path / "custodians", (*THREE, ("se-1", "SE")), {"at_least": 2})
     async with with_coordinator(committee, tmp_path / "coordinator") as opened:
         await opened.generate()
@@ -58,7 +58,7 @@ def delayed(scene, monkeypatch, step: str, *, until: str, lost: bool = False) ->
             raise UnavailableError(Reason.UNAVAILABLE, "the network is down")
 
     # However slow the machine is, the call that comes ahead waits for the step before.
-    monkeypatch.setattr("keyquorum_custodian.server.calls.services._OVERTAKEN", (0.02,) * 3000)
+    monkeypatch.setattr("keyquorum_custodian.server.calls.services._OVERTAKEN_RETRIES", 1500)
     monkeypatch.setattr("keyquorum_coordinator.admin.ceremonies.driver.GRACE", 60)
     with (
         scene.wire.rewrite(f"Ceremonies/{step}", hold, at=FAR),

@@ -104,8 +104,8 @@ async def _found(folder, owners, policy):
 def without_repairs(monkeypatch):
     """Nothing is repaired or erased by itself, and clients do not pause before they ask again."""
     monkeypatch.setattr(Tending, "forever", AsyncMock())
-    monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", ())
-    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
+    monkeypatch.setattr("keyquorum.cluster.keys._RETRIES", 0)
+    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_RETRIES", 0)
 
 
 @asynccontextmanager

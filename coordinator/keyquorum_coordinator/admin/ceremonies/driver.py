@@ -43,6 +43,7 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.refusal_causes import grouped
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.waiting import set_within
 
@@ -55,7 +56,7 @@ _GRACE_TIMES = 3.0
 _EARLY_BYTES = 1 << 16
 _EPOCH_DIGITS = 16
 _CANCEL_TIMEOUT = 5.0
-_RETRIES = (0.5, 1.0, 2.0)  # seconds between attempts to reach a custodian
+_RETRIES = 3  # further attempts to reach a custodian
 
 Call = Callable[[CustodianLink], Awaitable[Message]]
 
@@ -555,17 +556,16 @@ def _says_little(error: KeyquorumError) -> tuple[bool, bool]:
 async def attempts(link: CustodianLink, call: Call, patience: float) -> Message:
     """A custodian's answer. Repeats the call while the custodian can't be reached. Raises its refusal."""
     started = time.monotonic()
-    for pause in (*_RETRIES, None):
+    backoff = Backoff(retries=_RETRIES, first=0.5)
+    while True:
         try:
             return await call(link)
         except grpc.aio.AioRpcError as failure:
             error = from_rpc_error(failure, link.id)
         except UnavailableError as failure:
             error = failure
-        if pause is None or not isinstance(error, UnavailableError) or time.monotonic() - started > patience:
+        if not isinstance(error, UnavailableError) or time.monotonic() - started > patience or not await backoff.wait():
             raise error
-        await asyncio.sleep(pause)
-    raise AssertionError("the last attempt returns or raises")
 
 
 def parse[M: Message](step: CeremonyStep, kind: type[M], answers: Mapping[str, bytes]) -> dict[str, M]:

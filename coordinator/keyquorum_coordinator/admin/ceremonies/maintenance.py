@@ -38,6 +38,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.migration.signed_notices import lost_keepers
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.system.loops import Duty, note_crash
 from keyquorum_runtime.waiting import end_tasks
@@ -88,7 +89,7 @@ class Tending:
         """When this coordinator first knew each active epoch."""
         self._mended: dict[tuple[str, int, str], float] = {}
         """When each custodian was last repaired. Its earlier reports are out of date."""
-        self._pauses: dict[Hashable, tuple[float, float]] = {}
+        self._pauses: dict[Hashable, tuple[float, Backoff]] = {}
         self._unapproved: list[CeremonyPlan] = []
         """The ceremonies that had to wait for an admin."""
         self._ordering: set[tuple[CeremonyKind, str]] = set()
@@ -370,13 +371,13 @@ class Tending:
     async def _attempt(self, what: Hashable, work: Callable[[], Awaitable[None]]) -> None:
         """Run ``work``, unless it failed recently. A failure is logged, and doubles the pause before the next
         attempt."""
-        until, pause = self._pauses.get(what, (0.0, _FIRST_PAUSE))
+        until, backoff = self._pauses.get(what) or (0.0, Backoff(first=_FIRST_PAUSE, longest=_LONGEST_PAUSE))
         if time.monotonic() < until:
             return
         try:
             await work()
         except Exception as error:
-            self._pauses[what] = (time.monotonic() + pause, min(2 * pause, _LONGEST_PAUSE))
+            self._pauses[what] = (time.monotonic() + backoff.next_pause(), backoff)
             _log_failure(what, error)
         else:
             self._pauses.pop(what, None)

@@ -45,6 +45,7 @@ from keyquorum_core.crypto.signing import merge, open_envelope
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_runtime.rpc.retry import Backoff
 
 _FIRST_PAUSE = 4.0  # seconds between the attempts of a repair that waits for admins
 _LONGEST_PAUSE = 600.0
@@ -73,7 +74,9 @@ class RebuildDriver(CeremonyDriver):
             return tried.issuperset(answered) or not self._are_enough(answered)
 
         asked = await self._propose(propose, lambda _: False)
-        is_last, pause = not _waiting(asked.errors), _FIRST_PAUSE
+        is_last = not _waiting(asked.errors)
+        backoff = Backoff(first=_FIRST_PAUSE, longest=_LONGEST_PAUSE)
+        pause = backoff.next_pause()
         while True:
             try:
                 return await self._rebuild(propose, asked)
@@ -90,7 +93,7 @@ class RebuildDriver(CeremonyDriver):
             except TimeoutError:
                 asked = await self._propose(propose, lambda _: False)
                 is_last = self.clock() > self.plan.created_at + APPROVAL_PATIENCE
-                pause = min(2 * pause, _LONGEST_PAUSE)
+                pause = backoff.next_pause()
 
     def _are_enough(self, answered: Collection[str]) -> bool:
         return self.plan.target in answered and self._uncovered(answered) is None

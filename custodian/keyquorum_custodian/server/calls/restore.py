@@ -17,12 +17,12 @@ from keyquorum_custodian.decide.ceremonies.context import Offload
 from keyquorum_custodian.node import CustodianNode
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as rpc
+from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.system.logs import logger
 
 _Context = Any
 _BATCH_BYTES = 256 << 10
 _BATCH_RECORDS = 64
-_COPY_PAUSES = (0.25, 0.25, 0.5, 1.0)  # seconds
 
 
 class RestorationService(rpc.RestorationServicer):
@@ -129,10 +129,10 @@ class BackupsService(rpc.BackupsServicer):
 
     async def _wait_for_entries(self, snapshot: Snapshot) -> None:
         """A coordinator can take lost leaves from a backup only if they reach its checkpoint."""
-        for pause in _COPY_PAUSES:
-            if snapshot.history is None or await asyncio.to_thread(snapshot.history.has_all_entries):
+        backoff = Backoff(retries=4, first=0.25, factor=1.5)
+        while snapshot.history is not None and not await asyncio.to_thread(snapshot.history.has_all_entries):
+            if not await backoff.wait():
                 return
-            await asyncio.sleep(pause)
 
     def _require_not_erased(self, snapshot: Snapshot) -> None:
         """Until a backup is recorded, no warning names it. The admin could take all copies of the seeds as deleted."""

@@ -23,7 +23,7 @@ from keyquorum_gpu_worker.jobs.network.private import Network, NetworkPeer
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, Stop
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.retry import may_pass
+from keyquorum_runtime.rpc.retry import Backoff, may_pass
 from keyquorum_runtime.rpc.unverified import UnverifiedValue, hint, to_verify
 
 READY: Final = 1
@@ -78,12 +78,13 @@ class Meeting:
         self.network = await asyncio.to_thread(Network, self._with.provider.network, self.rank, self.nodes)
         self._closing.append(self.network.close)
         own = Card(hashlib.sha256(keys.recipient.public).hexdigest(), self.network.public_key, self.network.endpoint)
-        request, pause = pb.MeetRequest(card=own.payload(), wants_cards=True), self._quickest
+        request = pb.MeetRequest(card=own.payload(), wants_cards=True)
+        backoff = Backoff(first=self._quickest, factor=1.2, longest=1.0)
         began = self._with.lease_clock()
         while (said := await self._call(request)) is None or not all(each.card for each in said):
             self._require_in_time(began)
             request.card = own.payload() if said is None else b""
-            await asyncio.sleep(pause := min(1.0, 1.2 * pause))
+            await backoff.wait()
         self._cards = [Card.parse(each.card) for each in said[: self.nodes + 1]]
         self.ranks = Attempt.listed(self._cards, self.nodes, self.rank, own)
 
@@ -189,13 +190,13 @@ class Meeting:
         possible = [Attempt.of(self._job_id, self._cards, inputs, key) for key in keys]
         self._own = replace(self._own, number=1)
         request = pb.MeetRequest(notes=[each.seal(self.rank, self._own) for each in possible], number=1)
-        pause = self._quickest
+        backoff = Backoff(first=self._quickest, factor=1.2, longest=1.0)
         began = self._with.lease_clock()
         while (said := await self._call(request)) is None or sum(bool(each.notes) for each in said) != self.nodes:
             self._require_in_time(began)
             if said is not None:
                 del request.notes[:]
-            await asyncio.sleep(pause := min(1.0, 1.2 * pause))
+            await backoff.wait()
         for attempt in possible:
             others = {rank: _open(attempt, rank, said[rank].notes) for rank in self._leased_until}
             notes = {rank: note for rank, note in others.items() if note is not None}
