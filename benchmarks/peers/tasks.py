@@ -76,7 +76,7 @@ def _remove(*paths: Path) -> None:
 
 def _commands(shell: Shell) -> Iterator[Row]:
     version, listing = shell.task("vault", "version"), shell.task("vault", "list", "transit/keys")
-    yield "version, to vault version", _in_turns(9, shell.task("keyquorum", "version"), version)
+    yield "version, to vault version", _in_turns(9, shell.task("keyquorum", "--version"), version)
     yield "--help, to vault version", _in_turns(9, shell.task("keyquorum", "--help"), version)
     yield "key list, to vault list", _in_turns(9, shell.task("keyquorum", "key", "list"), listing)
 

@@ -19,7 +19,6 @@ from pathlib import Path
 __all__ = ["LINES", "collect", "write_job"]
 
 LINES = """
-keyquorum version
 keyquorum quorum explain {folder}/quorum.json
 keyquorum identity create bob --role owner --out {folder}
 keyquorum roster show {coordinator}/roster.json

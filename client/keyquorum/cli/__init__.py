@@ -6,7 +6,6 @@ This module imports only the table of commands, so that ``--help`` and ``--versi
 - ``commands``: the commands of each feature
 - ``examples``: the examples in the commands' help
 - ``plugins``: commands that other distributions add
-- ``version``: prints the version as JSON
 - ``ui``: options and output that several commands share
 """
 

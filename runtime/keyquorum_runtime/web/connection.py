@@ -248,7 +248,7 @@ def _unopened(route: Route, seconds: float, tls: ssl.SSLContext | None, *, tunne
 
 def _split(body: Pieces) -> list[memoryview]:
     """The timeout applies to the sending of each piece, so a large body needs small pieces on a slow network."""
-    views = map(memoryview, [body] if isinstance(body, bytes) else body)
+    views = [memoryview(body)] if isinstance(body, bytes) else [memoryview(piece) for piece in body]
     return [view[start : start + _PIECE_BYTES] for view in views for start in range(0, len(view), _PIECE_BYTES)]
 
 

@@ -136,8 +136,7 @@ def test_wrong_usage_exits_2(capsys: pytest.CaptureFixture[str], monkeypatch: py
 
 def test_help_and_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
-    assert run(["version", "--json"]) == 0
-    assert run(["version"]) == 0
+    assert run(["--version"]) == 0
     out = capsys.readouterr().out
     for name in ("job", "key", "quorum", "identity", "roster", "demo", "up"):
         assert name in out
