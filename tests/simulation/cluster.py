@@ -16,8 +16,6 @@ from tests.support.vendor import known_rsa_keys
 
 CONTROLS = {"data_sets": True, "services": True, "maximum_lifetime": "90d"}
 AS_OPERATOR = f"--profile {OPERATOR}/profile.toml"
-QUESTIONS_AFTER_AN_UPGRADE = ("does not know who voted before", "does not know the epoch before")
-"""A new custodian asks these besides the one approval of a change, because the ledger lacks the earlier documents."""
 
 
 class CommandError(Exception):
@@ -35,7 +33,6 @@ class Cluster:
         self.processes = []
         self._running = {}
         self._approvals = Counter()
-        self._separate_questions = QUESTIONS_AFTER_AN_UPGRADE if kind.endswith("upgraded") else ()
 
     @property
     def nodes(self):
@@ -83,7 +80,7 @@ class Cluster:
 
     # -- setting up: docs/guides/setup/new-cluster.md
 
-    def set_up(self, oldest_release):
+    def set_up(self):
         Path("scratch").mkdir()
         self.create_coordinator()
         self.start(COORDINATOR)
@@ -103,7 +100,7 @@ class Cluster:
             evidence="development",
             workers={WORKER: _words_of(WORKER)},
             owners={name: _words_of(name) for name in OWNERS},
-            oldest_release=oldest_release,
+            oldest_release="0.4",
         )
         self.apply(joining)
         self.run(OPERATOR, "keyquorum-custodian backup keygen safe")
@@ -183,21 +180,14 @@ class Cluster:
     def _operators_words(self):
         return re.findall(r"(?m)^  ((?:[a-z]+ ){15}[a-z]+)$", self.run(OPERATOR, f"keyquorum sign {AS_OPERATOR}"))[-1]
 
-    def raise_oldest_release(self):
-        self.declare(oldest_release="0.4")
-        self.apply()
-        for person in OWNERS:
-            self.run(person, f"keyquorum key list --profile {person}/profile.toml")
-        clock.run(20)  # custodians enter the older epochs
-
     def approve(self):
         """The admins of the running custodians approve all that waits."""
         for name in filter(self.is_running, self.custodians):
             try:
                 listed = self.run(name, f"keyquorum-custodian approve --dir {name}")
-                for request, text in re.findall(r"(?m)^([0-9a-f]{32})(.*(?:\n .*)*)", listed):
+                for request in re.findall(r"(?m)^[0-9a-f]{32}", listed):
                     self.run(name, f"keyquorum-custodian approve {request} --yes --dir {name}")
-                    self._approvals[name] += not any(question in text for question in self._separate_questions)
+                    self._approvals[name] += 1
             except CommandError:
                 continue  # it is restarting, and the admin looks again later
 

@@ -21,6 +21,8 @@ from tests.simulation.losses import aftermath, readiness, timelines  # noqa: F40
 from tests.simulation.model import Model, ViolationError
 
 IN_MEMORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+_OTHER = "2-of-3-other"
+"""A second cluster of the same name, whose answers a malicious coordinator can replay."""
 _CPU_SECONDS = 300
 
 
@@ -38,7 +40,7 @@ class Report:
 def run(clusters, kind, steps, seed):
     """``clusters`` is the folder with a stopped cluster of each kind. A missing one is set up first."""
     saved = clusters / kind
-    other = clusters / stories.KINDS[2 if kind == stories.KINDS[0] else 0]
+    other = clusters / _OTHER
     needs_other = any(step.startswith("lie other_cluster") for step in steps)
     for folder in (saved, other) if needs_other else (saved,):
         if not folder.exists() and (report := _forked(_set_up, folder, 0, {})).failure:
@@ -53,13 +55,11 @@ def _load(file):
 
 def _set_up(history, saved):
     cluster = history.cluster
-    is_upgraded = saved.name.endswith("upgraded")
-    cluster.set_up("0.1" if is_upgraded else "0.4")
+    if saved.name == _OTHER:
+        clock.run(60)  # its roster gets another date, and so the cluster another id
+    cluster.set_up()
     for step in stories.read(stories.PROLOGUE):
         history.take(step)
-    if is_upgraded:
-        cluster.raise_oldest_release()
-    history.take("encrypt alice k0 research s0")  # this needs an oldest release, and Alice's program still runs
     clock.run(10)
     for process in cluster.processes:
         process.kill()
@@ -70,7 +70,7 @@ def _set_up(history, saved):
 
 def _tell(history, steps):
     history.faults.add(("down", ""))
-    history.marks.is_planting = True  # every cluster has the oldest release 0.4 by now
+    history.marks.is_planting = True
     for step in ("heal", *steps):
         history.take(step)
     history.lines.append("The story has ended. Everything is tried once more.")

@@ -9,13 +9,13 @@ import inspect
 import random
 from collections import defaultdict
 
-KINDS = ("2-of-3", "3-of-5", "2-of-3-upgraded", "3-of-5-upgraded")
+KINDS = ("2-of-3", "3-of-5")
 COORDINATOR = "coordinator"
 WORKER = "gpu-1"
 OPERATOR = "olga"
 OWNERS = ("alice", "bob", "carol")
-PROLOGUE = "create_key k0; push alice k0 d0; create_service alice k0 v0"
-"""Every cluster begins with these steps. An upgraded one raises its oldest release after them."""
+PROLOGUE = "create_key k0; push alice k0 d0; create_service alice k0 v0; encrypt alice k0 research s0"
+"""Every cluster begins with these steps."""
 PREFIXES = {"key": "k", "secret": "s", "data": "d", "grant": "g", "service": "v", "job": "j"}
 STEPS = {}
 OVERLAPPING = {

@@ -26,10 +26,9 @@ def simulate(tmp_path_factory):
     return simulate
 
 
-def test_every_operation_works_in_an_upgraded_cluster(simulate):
-    """Its set-up also waits while the coordinator restarts with an oldest release."""
+def test_every_operation_works(simulate):
     story = (
-        "2-of-3-upgraded; grant d0 bob g1; pull bob d0; compute bob d0; revoke_grant g1; add_member alice carol;"
+        "2-of-3; grant d0 bob g1; pull bob d0; compute bob d0; revoke_grant g1; add_member alice carol;"
         "decrypt carol s0; remove_member alice carol; lease v0; revoke_service v0; rotate k0; rewrap d0; erase k0;"
         "submit bob k0 later j1; submit bob k0 later j2; cancel j2; revoke_job j2; push bob k0 d1; remove d1;"
         "payroll forbid; revoke_owner carol; lift_revocation carol; new_roster; heal; transfer alice bob"
@@ -71,7 +70,7 @@ def test_a_wrong_clock_at_the_coordinator_expires_and_stops_nothing(simulate):
             for story in (
                 "2-of-3; lose ch-1; lose de-1",
                 "2-of-3; back_up_custodians; grant d0 bob g1; lose_several 3",
-                "2-of-3-upgraded; grant d0 bob g1; lose_several 3",
+                "2-of-3; grant d0 bob g1; lose_several 3",
                 "3-of-5; back_up_custodians; grant d0 bob g1; lose_several 4",
             )
         ),
@@ -209,8 +208,8 @@ def test_data_survives_a_stricter_rule_and_new_custodians(simulate):
 
 
 @pytest.mark.soak
-def test_an_upgraded_cluster_grows_to_a_rule_under_which_its_old_custodians_are_no_quorum(simulate):
-    told = simulate("--story", "2-of-3-upgraded; change_rule 4-of-5; rewrap d0")
+def test_a_cluster_grows_to_a_rule_under_which_its_old_custodians_are_no_quorum(simulate):
+    told = simulate("--story", "2-of-3; change_rule 4-of-5; rewrap d0")
     assert all(f"{line} -> ok" in told for line in ("change_rule 4-of-5", "rewrap d0")), told
 
 

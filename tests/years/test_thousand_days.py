@@ -14,6 +14,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 import tomllib
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -23,11 +24,13 @@ import pytest
 
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_local.layout import CLUSTER, REGION, WORKER, _choose_ports, open_layout
+from keyquorum_local.migration.rosters import migrate
+from tests.support import releases
 from tests.support.cluster import eventually
 from tests.support.outside.softhsm import MODULE, a_token, needs_softhsm
 from tests.support.processes.aging import Aging
 from tests.support.processes.hospital import Hospital
-from tests.support.processes.mixed import first_release
+from tests.support.processes.mixed import release_source
 
 pytestmark = [
     pytest.mark.years,
@@ -41,7 +44,12 @@ RESTORED, WITH_HSM, NEWCOMER = "de-1", "jp-1", "no-1"
 HEIR = "clinic"
 ARCHIVE, ROLLING = "archive", "rolling"
 """Operators rotate the first key, which keeps all epochs. The second rotates and erases its epochs by itself."""
-CREATE = "import pathlib, sys, keyquorum_local.layout as layout; layout.create(pathlib.Path(sys.argv[1]))"
+CREATE = """
+import pathlib, sys
+from keyquorum_local import cluster, layout
+with cluster.Cluster(layout.create(pathlib.Path(sys.argv[1]))):
+    pass
+"""
 CONTROLS = {
     "name": "years",
     "title": "Research with data sets and services",
@@ -65,8 +73,9 @@ CONTROLS = {
 
 
 def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
-    old = {**os.environ, "PYTHONPATH": first_release(tmp_path / "source")}
+    old = {**os.environ, "PYTHONPATH": release_source(releases.FIRST, tmp_path / "source")}
     subprocess.run([sys.executable, "-c", CREATE, tmp_path / "cluster"], env=old, check=True)
+    migrate(open_layout(tmp_path / "cluster"), int(time.time()))
     token = a_token()
     site = Aging(open_layout(tmp_path / "cluster"))
     site.move_into_token(WITH_HSM, token.label)
@@ -86,7 +95,7 @@ def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
         days = events = {200 + 10 * number: named[name] for number, name in enumerate(PART)}
     certificates = defaultdict(set)
     with site.cluster as cluster:
-        raise_the_oldest_release(site)
+        finish_the_migration(site)
         site.client("key", "create", ARCHIVE, "--retain", "3650d")
         site.client("key", "create", ROLLING, "--rotate-after", "190d", "--retain", "120d", "--recoverable")
         files, hospital = [site.encrypt(ROLLING)], Hospital(site, ROLLING)
@@ -156,10 +165,8 @@ def sign_policies(site, custodians):
             Path(shutil.copy(made, site.new_path())).replace(place / "bulletins/policy.json")
 
 
-def raise_the_oldest_release(site):
-    """docs/guides/operator/upgrading.md. An owner's name can be transferred only after this."""
-    site.change_roster("--oldest-release", "0.3")
-    restart_services(site)
+def finish_the_migration(site):
+    """docs/guides/operator/migration.md"""
     site.settle()
     sign_policies(site, list(site.cluster.custodians))
     site.renew_bulletins("--roster", site.layout.coordinator / "roster.json")
@@ -302,7 +309,7 @@ def lose_the_hsm(site, _):
     folder.rename(old)
     listen = tomllib.loads((old / "custodian.toml").read_text())["listen"]
     named = "--id", WITH_HSM, "--jurisdiction", "JP", "--cluster", CLUSTER, "--listen", listen
-    site.custodian(WITH_HSM, "init", *named, "--sealing", "pkcs11-seeds", "--module", MODULE, "--token", spare.label)
+    site.custodian(WITH_HSM, "init", *named, "--lock", "pkcs11-seeds", "--module", MODULE, "--token", spare.label)
     copy_public_files(old, folder)
     site.change_roster("--card", folder / "card.json")
     restart_services(site)

@@ -162,7 +162,7 @@ class Aging:
             if old not in renewed:
                 renewed[old] = self.new_path()
                 signing = *trusted, *self.signed, "--expires", days, *options
-                self.client("operator", "renew", file, *signing, "--out", renewed[old])
+                self.client("bulletin", "renew", file, *signing, "--out", renewed[old])
             Path(shutil.copy(renewed[old], self.new_path())).replace(file)
 
     def issue_certificate(self, role: str, name: str, *options: object) -> None:

@@ -121,6 +121,7 @@ def test_the_command_hardens_its_own_process_before_it_reads_a_passphrase(tmp_pa
         "getattr(keyquorum.cli, sys.argv.pop(1))()\n"
     )
     line = ["roster", "create", "--cluster=c", "--card=x", "--quorum=x", "--coordinator-cert=x", "--out=x"]
+    line.append("--log-key=x")
     line += [f"--operator-key={tmp_path}/oscar.key.json", f"--passphrase-file={tmp_path}/secret"]
     for entry, expected in (("main", "0 0 pass"), ("run", "1 ")):
         done = subprocess.run(

@@ -1,7 +1,7 @@
 """Every configuration key and entry point of the releases 0.1 (6fa53a4) and 0.2 (9fa55e6) is still accepted.
 
 The parsers refuse unknown keys, so a file that has all keys of a release pins them. Each release's own profile.toml
-has all of its keys, and ``tests/legacy/test_release_1.py`` opens it.
+has all of its keys, and ``tests/migration/test_release_1.py`` opens it.
 """
 
 from __future__ import annotations

@@ -1,38 +1,46 @@
-"""The roster that first sets a minimum cluster version gives no second history."""
+"""The roster of a migration is a decision of the custodians before and after it, and gives no second history."""
 
 from contextlib import closing
 
 import pytest
 
 from keyquorum_core.operators.roster import RELEASE
-from tests.support.bed.clock import Clock
-from tests.support.custodian import build_committee, new_roster
-from tests.support.legacy.committees import older_five
-from tests.support.logs.roster_decisions import (
-    CORRUPT,
-    DECEIVED,
-    later,
-    withhold,
-)
-from tests.support.logs.witnesses import reopen
-from tests.support.scenes.changes import let_ledger_decide
+from tests.support.logs.roster_decisions import CORRUPT
+from tests.support.migration.committees import migrated, older_committee
 from tests.support.scenes.transitions import (
     add_witness,
     asked,
     enter_offers,
+    knowing_decided,
     next_roster,
     serving,
     vouch,
 )
 
-__all__ = ["older_five"]
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def older_five(tmp_path):
+    with closing(older_committee("five", tmp_path)) as committee:
+        yield committee
+
+
+@pytest.mark.quick
+def test_a_first_roster_needs_a_deciding_set_of_its_own_voters(older_five):
+    # Four of five decide under the old rule. The new one needs all five.
+    next_roster(older_five, oldest_release=RELEASE, rule={"at_least": 4})
+    vouch(older_five, ["ch-1"], older_five.ids[1:4])
+    assert not knowing_decided(older_five, older_five.roster_envelope)
+    missing = f"it needs the cosignatures of {older_five.roster.log_trust().deciders()}"
+    assert any(warning.endswith(missing) for warning in older_five.nodes["ch-1"].warnings())
+    vouch(older_five, ["ch-1"], older_five.ids[1:])
+    assert knowing_decided(older_five, older_five.roster_envelope) == {"ch-1"}
 
 
 def test_a_newcomer_waits_for_a_quorums_word_about_the_voters_before_an_upgrade(older_five):
     """The first roster with an oldest release could have replaced custodians that go on under the one before."""
     committee = older_five
-    committee.open_all()
     next_roster(committee, oldest_release=RELEASE, add=("se-1", "SE"))
     vouch(committee)
     assert serving(committee) == set(committee.ids) - {"se-1"}
@@ -49,8 +57,7 @@ def test_a_newcomer_waits_for_a_quorums_word_about_the_voters_before_an_upgrade(
 @pytest.mark.quick
 def test_a_newcomer_that_has_the_roster_from_before_the_upgrade_still_needs_the_others(tmp_path):
     """A ceremony can bring that roster. It does not show that the custodian has served under it."""
-    with closing(build_committee(tmp_path, clock=Clock())) as committee:
-        let_ledger_decide(committee)
+    with migrated("three-without-a-key", tmp_path) as committee:
         witnesses = (add_witness(committee),)
         next_roster(committee, witnesses=witnesses)
         vouch(committee, keys=["w1"])
@@ -69,23 +76,3 @@ def test_a_newcomer_that_has_the_roster_from_before_the_upgrade_still_needs_the_
         assert "se-1" not in serving(committee)
         vouch(committee, keys=["w1"])
         assert "se-1" in serving(committee)
-
-
-def test_a_first_roster_with_a_witness_cannot_be_skipped(older_five):
-    """Two honest custodians never see it decided, and get the next one, which has no witness."""
-    committee = older_five
-    committee.open_all()
-    next_roster(committee, oldest_release=RELEASE, witnesses=(add_witness(committee),))
-    for name in DECEIVED:
-        vouch(committee, [name])
-    vouch(committee, ["no-1"], (*DECEIVED, *CORRUPT, "w1"))
-    first, hidden = committee.roster_envelope, committee.ledger.fork(committee.ledger.size)
-    committee.close()
-    new_roster(committee)
-    committee.ledger.enter(committee.roster_envelope)
-    withhold(committee, ["no-1"], first)
-    reopen(committee)
-    later(committee, hidden, committee.ledger)
-    vouch(committee, ["no-1"], (*CORRUPT, "w1"), hidden)
-    vouch(committee, DECEIVED, CORRUPT)
-    assert serving(committee, (*DECEIVED, "no-1")) == {"no-1"}

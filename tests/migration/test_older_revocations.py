@@ -1,49 +1,37 @@
 """The operators' documents from before the upgrade are in no change. Their revocations still reach every custodian."""
 
-import json
 from contextlib import suppress
 
 import pytest
 
-from keyquorum.admin.revocations import lists as revocations
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.migration.older_list import OlderList
-from keyquorum_custodian.server.serve import CustodianServer
-from keyquorum_protos.v1.custodian_pb2 import RevokeRequest
-from keyquorum_protos.v1.custodian_pb2_grpc import CustodianStub
 from tests.support import ceremonies
-from tests.support.bed.direct_client import DirectConnection, profile_of
 from tests.support.ceremonies import refused
-from tests.support.custodian import build_committee
 from tests.support.logs.continuations import continue_real_log, show_false_log
 from tests.support.logs.documents import Cluster
+from tests.support.migration.committees import migrate, older_committee
 from tests.support.scenes import changes
-from tests.support.scenes.coordinator import refusal
 from tests.support.scenes.restoring import back_up_without_changes, wreck_and_restore
 from tests.support.scenes.transitions import approve, next_roster, vouch
-from tests.support.vendor import bulletin, reference_json
+from tests.support.vendor import bulletin
 
 pytestmark = pytest.mark.slow
 
 
-class UpgradedCluster(Cluster):
-    """Before the upgrade, ch-1 has accepted a list that revokes one owner."""
+class MigratedCluster(Cluster):
+    """Before the migration, ch-1 has accepted a list that revokes one owner."""
 
     def found(self, folder):
-        self.committee = committee = build_committee(folder, clock=self.clock)
-        committee.generate()
         self.old_revocations = self.body_revoking("a" * 64)
-        committee.open("ch-1").bulletins.accept(self.signed(bulletin("revocations", self.old_revocations)))
-        changes.let_ledger_decide(committee)
-        return committee
+        return migrate(older_committee("three-revoked", folder, self.clock))
 
 
 @pytest.fixture
 def cluster(tmp_path):
-    made = UpgradedCluster(tmp_path)
+    made = MigratedCluster(tmp_path)
     yield made
     made.committee.close()
 
@@ -114,39 +102,3 @@ def test_a_false_log_puts_no_withheld_document_in_force_at_a_restored_custodian(
     c.ledger.enter(cluster.change(REFERENCE_VALUES.name, body))
     vouch(c)
     node.bulletins.get(REFERENCE_VALUES)
-
-
-async def test_before_the_upgrade_a_coordinator_can_relay_only_the_operators_newest_list(tmp_path):
-    committee = build_committee(tmp_path)
-    operator, node = committee.operator.identity, committee.open("ch-1")
-
-    def signed(version, *owners, signer=operator):
-        return sign_bulletin(bulletin("revocations", Cluster.body_revoking(*owners), version), [signer])
-
-    genuine, edited = signed(2, "a" * 64), json.loads(signed(3, "a" * 64))
-    edited["payload"] = json.loads(signed(3, "a" * 64, "b" * 64))["payload"]
-    server = CustodianServer(node)
-    await server.start()
-    try:
-        async with committee.channel("ch-1", server.address) as channel:
-            relay = CustodianStub(channel).Revoke
-            assert [(await relay(RevokeRequest(document=genuine))).version for _ in range(2)] == [2, 2]
-            for reason, envelope in (
-                (Reason.ROLLBACK, signed(1)),
-                (Reason.SIGNATURE, signed(3, "a" * 64, signer=Identity.generate())),
-                (Reason.SIGNATURE, json.dumps(edited).encode()),
-                (Reason.BULLETIN, sign_bulletin(bulletin("reference-values", reference_json(), 9), [operator])),
-                (Reason.MALFORMED, b"{}"),
-            ):
-                assert (await refusal(relay(RevokeRequest(document=envelope)))).reason is reason
-        assert node.revocations.current().revoked.keys() == {("owner", "a" * 64)}
-    finally:
-        await server.stop(0)
-        committee.close()
-
-
-async def test_a_list_without_an_id_is_not_confirmed(cluster):
-    connection = DirectConnection(cluster.committee)
-    connection.shown_revocations = cluster.signed(bulletin("revocations", cluster.body_revoking("b" * 64), 7))
-    held = await revocations.fetch(connection, profile_of(cluster.committee))
-    assert (held.document.version, held.is_confirmed) == (7, False)

@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import io
+import os
 import shutil
-from collections.abc import Awaitable, Callable
-from dataclasses import replace
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -24,21 +25,29 @@ from keyquorum.data.formats.mapping_header import read_header
 from keyquorum.jobs.submit import read_statements
 from keyquorum_core.crypto.keywrap import load_keys
 from keyquorum_core.drill_report import DrillReport
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.job.manifest import Subject
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.operators.bulletin import verify_bulletin
-from keyquorum_core.operators.roster import RELEASE, peek_roster, sign_roster
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing.schemes import PassphraseWrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator import backup_files
 from keyquorum_custodian.trust.owners import load_operators
+from keyquorum_local.layout import open_layout
+from keyquorum_local.migration.rosters import migrate
+from tests.support import releases
 from tests.support.ceremonies import Make, Rebuild, derived_by_holders
 from tests.support.custodian import PASSPHRASE, Committee
-from tests.support.processes.release_data import ReleaseData, upgraded
+from tests.support.migration.committees import add_cosigners
+from tests.support.migration.committees import migrate as migrate_committee
+from tests.support.processes.mixed import release_source
+from tests.support.processes.release_data import ReleaseData, save_everywhere, started, until, upgraded
 from tests.support.scenes.restoring import approve
+from tests.support.scenes.transitions import approve as approve_request
+from tests.support.scenes.transitions import enter_offers, vouch
 
 UNDER_WAY = {
     ("generate", "new-proposed"): "cancelled",
@@ -47,12 +56,27 @@ UNDER_WAY = {
     ("rotate", "delivered"): "cancelled",
     ("rotate", "activated"): "done",
     ("destroy", "consented"): "done",
-    ("destroy", "unwanted"): "propose",
+    ("destroy", "unwanted"): "cancelled",
 }
-"""The ceremonies that the release's coordinator had begun, and how each ends.
+"""The ceremonies that the release's coordinator had begun, and how each ends when release 0.5 runs the cluster.
 
-Those that still had to exchange parts are given up. Those that can only go forward finish. One still waits for the
-custodians' admins.
+Those that still had to exchange parts are given up. Those that can only go forward finish. The operator cancels the one
+that waits for the custodians' admins.
+"""
+
+END_CEREMONIES = """
+import asyncio, pathlib, sys, pytest
+from tests.support.processes.release_data import ReleaseData, upgraded
+
+async def main():
+    async with upgraded(ReleaseData("release_1", pathlib.Path(sys.argv[1])), pytest.MonkeyPatch()) as now:
+        while running := [each for each in await now.client.ceremonies() if each.step not in ("done", "cancelled")]:
+            for each in running:
+                if each.waiting:
+                    await now.client.ceremony_cancel(each.ceremony_id)
+            await asyncio.sleep(0.2)
+
+asyncio.run(main())
 """
 
 
@@ -61,34 +85,27 @@ def data(tmp_path: Path) -> ReleaseData:
     return ReleaseData("release_1", tmp_path / "release")
 
 
-async def until(check: Callable[[], Awaitable[bool]]) -> None:
-    for _ in range(300):
-        if await check():
-            return
-        await asyncio.sleep(0.2)
-    pytest.fail("not within a minute")
-
-
 def derived(committee: Committee, known: dict[str, str]) -> dict[str, str]:
     """What the custodians derive from these epochs, each called ``KEY NUMBER``."""
     return {name: derived_by_holders(committee, int(name.split()[1]), name.split()[0]).hex() for name in known}
 
 
-async def test_a_cluster_goes_on_after_the_upgrade(
+@pytest.mark.slow
+async def test_a_cluster_goes_on_once_its_previous_release_has_ended_the_ceremonies(
     data: ReleaseData, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     facts, files = data.facts, data.cluster / "data"
+    environment = {**os.environ, "PYTHONPATH": release_source(releases.FIFTH, tmp_path / "source")}
+    with pytest.raises(StateError, match="while key ceremonies are open"):
+        migrate(open_layout(data.cluster), int(data.clock()))
+    command = [sys.executable, "-P", "-c", END_CEREMONIES, data.folder]
+    await asyncio.to_thread(subprocess.run, command, env=environment, timeout=120, check=True)
     async with upgraded(data, monkeypatch) as now:
         client = now.client
-
-        async def settled() -> bool:
-            found = {(each.kind, each.key_id): each for each in reversed(await client.ceremonies())}
-            return {name: found[name].step for name in UNDER_WAY} == UNDER_WAY
-
-        await until(settled)
-        for record in await client.ceremonies():
-            if record.step == "cancelled":
-                assert record.error is not None
+        found = {(each.kind, each.key_id): each for each in reversed(await client.ceremonies())}
+        assert {name: found[name].step for name in UNDER_WAY} == UNDER_WAY
+        for name, record in found.items():
+            if record.step == "cancelled" and name != ("destroy", "unwanted"):
                 assert "new ceremony" in record.error.next_step, record.error
         known = {name: value for name, value in facts["derived"]["cluster"].items() if name != "consented 1"}
         assert derived(now.committee, known) == known
@@ -130,21 +147,15 @@ async def test_a_cluster_goes_on_after_the_upgrade(
         assert derived(now.committee, known) == known
 
 
-@pytest.mark.parametrize("raised", [False, True], ids=["same roster", "oldest release"])
 async def test_a_custodian_that_the_release_restored_comes_back(
-    data: ReleaseData, monkeypatch: pytest.MonkeyPatch, raised: bool
+    data: ReleaseData, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
+    """The admins also save the roster without the check for open ceremonies. That loses no data."""
     shutil.rmtree(data.cluster / "custodians" / "is-1")
     shutil.move(data.folder / "restored" / "is-1", data.cluster / "custodians" / "is-1")
     envelope = (data.folder / "restored" / "roster.json").read_bytes()
-    old = peek_roster(envelope)
-    newer = replace(old, version=old.version + 1, previous=old.digest, oldest_release=RELEASE)
-    newest = sign_roster(newer, [data.committee().operator.identity]) if raised else envelope
-    for place in (data.cluster / "coordinator", *(data.cluster / "custodians").iterdir()):
-        (place / "rosters").mkdir(exist_ok=True)
-        (place / "rosters" / f"{old.version}.json").write_bytes(envelope)
-        (place / "roster.json").write_bytes(newest)
-    async with upgraded(data, monkeypatch) as now:
+    save_everywhere(data, envelope, data.successor(peek_roster(envelope)))
+    async with started(data, monkeypatch) as now:
         node = now.committee.nodes["is-1"]
         assert node.restore_state.restored
         approve(node)
@@ -155,11 +166,20 @@ async def test_a_custodian_that_the_release_restored_comes_back(
 
         await until(proved)
         assert node.epochs.active("demo", 1).indices == now.committee.quorum.indices_of("is-1")
+        for epoch in (1, 2):
+            await now.client.decrypt(data.cluster / "data" / f"epoch-{epoch}.kqd", tmp_path / f"{epoch}.txt")
+            assert (tmp_path / f"{epoch}.txt").read_text() == data.facts["notes"]
 
 
 def test_five_custodians_go_on_after_the_upgrade(data: ReleaseData) -> None:
     committee = data.five()
-    committee.open_all()
+    add_cosigners(committee)
+    migrate_committee(committee, log_key=committee.log.keys)
+    assert set(vouch(committee)) == {"ch-1"}
+    approve_request(committee.nodes["ch-1"], "continuation")  # only it has seen the lost ledger
+    for _ in range(2):
+        assert not vouch(committee)
+        enter_offers(committee, *committee.ids)
     known = data.facts["derived"]["five"]
     assert derived(committee, known) == known
     (entry,) = committee.nodes["ch-1"].quarantine.entries()

@@ -9,12 +9,44 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.migration.revocation_lists import COVERED, judge_list
+from keyquorum_core.operators.bulletin import sign_bulletin
 from tests.support.bed.clock import START
-from tests.support.legacy.older_grants import scene
+from tests.support.migration.committees import migrate, older_committee
+from tests.support.rights import owners_changes
 from tests.support.rights.owners_changes import lying_list
 from tests.support.scenes.changes import enter, show
+from tests.support.vendor import bulletin, inventory_json, reference_json
 
-__all__ = ["scene"]
+
+class MigratedScene(owners_changes.Scene):
+    """The hospital has two grants in the format of release 0.2. The custodians' own lists revoke the second."""
+
+    @staticmethod
+    def found(folder, *_, clock):
+        committee = older_committee("three-without-a-key", folder, clock)
+        for kind, body in (("reference-values", reference_json()), ("inventory", inventory_json())):  # today's chip
+            document = sign_bulletin(bulletin(kind, body, 2), [committee.operator.identity])
+            (committee.folder / f"{kind}.json").write_bytes(document)
+        migrate(committee).close()
+        return committee
+
+    def __init__(self, folder):
+        super().__init__(folder)
+        self.old, self.old_revoked = self.grant(), self.grant()
+        for node in self.committee.nodes.values():
+            with node.keystore.transaction():
+                row = "hospital", Grant.peek(self.old_revoked).id, START
+                node.keystore.change("INSERT INTO revoked_grants VALUES (?, ?, ?)", *row)
+        self.committee.close()
+        self.committee.open_all()
+        self.reopened()
+
+
+@pytest.fixture
+def scene(tmp_path):
+    made = MigratedScene(tmp_path)
+    yield made
+    made.committee.close()
 
 
 def test_a_listed_grant_ends_the_older_ones_that_were_never_listed(scene):
@@ -61,10 +93,6 @@ def test_grants_of_the_older_release_survive_a_lost_list_and_so_do_their_revocat
     scene.serves(scene.old)
     scene.refuses_grant(scene.old_revoked, "REVOKED")
     assert [offers(node) for node in committee.nodes.values()] == [[], [], []]
-    scene.revoke_as_before(scene.old)
-    enter(committee, *offers(committee.nodes[scene.third]))
-    forget_revocations(scene)
-    scene.refuses_grant(scene.old, "REVOKED")
 
 
 def test_a_listed_grant_needs_no_list_of_revocations(scene):
