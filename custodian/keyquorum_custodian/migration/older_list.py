@@ -65,7 +65,7 @@ class OlderList:
             raise RefusedError(
                 Reason.STALE,
                 "this custodian is new or restored, and does not know what the operators revoked before the upgrade",
-                next_step="Ask the operators to sign their revocations again; see docs/guides/operator/upgrading.md.",
+                next_step="Ask the operators to sign their revocations again; see docs/guides/operator/migration.md.",
             )
         self._settled = True
 

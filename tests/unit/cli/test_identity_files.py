@@ -238,6 +238,7 @@ def test_a_card_of_another_cluster_makes_no_roster(
     (tmp_path / "main.pem").write_bytes(self_signed("demo", "coordinator", "main", now=now).certificate)
     line = ["roster", "create", "--cluster=demo", f"--quorum={tmp_path}/rule.yaml", f"--card={tmp_path}/card.json"]
     line += [f"--operator-key={keys}/oscar.key.json", f"--coordinator-cert={tmp_path}/main.pem"]
-    assert run([*line, f"--out={tmp_path}/roster.json", "--json"]) == 1
+    (tmp_path / "log.vkey").write_text(LogSigner.generate("demo/ledger").keys.encode())
+    assert run([*line, f"--log-key={tmp_path}/log.vkey", f"--out={tmp_path}/roster.json", "--json"]) == 1
     assert json.loads(capsys.readouterr().out)["error"]["reason"] == "ROSTER"
     assert not (tmp_path / "roster.json").exists()
