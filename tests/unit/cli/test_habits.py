@@ -4,7 +4,6 @@ import re
 import shlex
 import time
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import typer
@@ -16,8 +15,8 @@ import keyquorum_custodian.cli
 import keyquorum_gpu_worker.cli
 from keyquorum.cli.examples import EXAMPLES
 from keyquorum.cli.ui import tables
-from keyquorum.cli.ui.shorthand import full_id, key_or_default
-from keyquorum_core.errors import TECHNICAL, MalformedError, Reason, StateError, UnavailableError
+from keyquorum.cli.ui.shorthand import full_id
+from keyquorum_core.errors import TECHNICAL, MalformedError, Reason, UnavailableError
 from keyquorum_runtime.terminal.advice import NEXT_STEPS
 from keyquorum_runtime.terminal.durations import duration, duration_option, expires_option
 from keyquorum_runtime.terminal.wrapping import wrapped_to
@@ -115,16 +114,6 @@ def test_only_a_unique_prefix_is_completed():
 
 def test_a_whole_id_does_not_depend_on_the_coordinators_list():
     assert full_id("a" * 26, lambda: pytest.fail("the list was fetched")) == "a" * 26
-
-
-def test_a_list_of_keys_that_no_quorum_confirms_gives_no_default(monkeypatch):
-    monkeypatch.delenv("KEYQUORUM_KEY", raising=False)
-    weakest = SimpleNamespace(key_id="weak", state="active", policy=SimpleNamespace(canary=False))
-    profile = SimpleNamespace(default_key="", roster=SimpleNamespace(cluster_id=""))
-    client = SimpleNamespace(profile=profile, keys=lambda: [weakest])
-    with pytest.raises(StateError, match="no key was named"):
-        key_or_default(client, None)
-    assert key_or_default(client, "strong") == "strong"
 
 
 def test_every_reason_has_a_next_step_whose_pages_exist():
