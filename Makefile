@@ -44,15 +44,12 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $$(command -v eatmydata) $(BIN)/python -m pyte
 IN_PARALLEL := -n 3 --dist loadfile --no-loadscope-reorder
 RELEASE_PARTS := mutants simulate explore flips fuzz years soak test-interop rehearse-install test-images guest-test test-platform
 
-.PHONY: test-all test-slow test-release test-programs
+.PHONY: test-slow test-release test-programs
 test: $(STAMP)
 	$(PYTEST) $(IN_PARALLEL) --tier quick
 
-test-all: test-programs
-	$(MAKE) test test-slow TEST_OPTIONS='--strict-skips $(TEST_OPTIONS)'
-
-test-slow: $(STAMP)
-	$(PYTEST) $(IN_PARALLEL) --tier slow
+test-slow: test-programs
+	$(PYTEST) $(IN_PARALLEL) --tier slow --strict-skips
 
 test-programs: $(STAMP)
 	scripts/system_packages.sh
@@ -66,11 +63,6 @@ test-release:
 test-interop: $(STAMP)
 	scripts/interop_programs.sh
 	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) -n 2 --dist loadfile tests/interop
-
-# The part of `make test` that has one module at a time.
-.PHONY: test-fast
-test-fast: $(STAMP)
-	$(PYTEST) $(IN_PARALLEL) --tier quick tests/unit
 
 # Random histories of a whole cluster, with virtual time (docs/simulation.md).
 .PHONY: simulate
@@ -105,20 +97,21 @@ fuzz: $(STAMP)
 flips: $(STAMP)
 	KEYQUORUM_EVERY_BIT=1 $(PYTEST) --all-cases -n 2 tests/adversarial/attestation/test_bit_flips.py
 
-# The tests that take minutes, and all cases of sampled ones: a kill at every write, a lie at every call, mixed releases.
+# The tests that take minutes, and all cases of sampled ones: a kill at every write, a lie at every call.
+OTHER_PARTS := explore years guest deploy/test_images.py
 soak: $(STAMP)
 	scripts/system_packages.sh slurmd:slurmd slurmctld:slurmctld sbatch:slurm-client munged:munge
-	$(PYTEST) $(IN_PARALLEL) --tier soak
+	$(PYTEST) $(IN_PARALLEL) --tier release $(OTHER_PARTS:%=--ignore tests/%)
 	scripts/interop_programs.sh
-	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) --tier soak tests/interop
+	scripts/offline.sh $(BIN)/python -m pytest $(TEST_OPTIONS) --tier release tests/interop
 
 # 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.
 years: test-programs
-	KEYQUORUM_EVENTS="$(EVENTS)" $(BIN)/python -m pytest $(TEST_OPTIONS) -s --tier years tests/years
+	KEYQUORUM_EVENTS="$(EVENTS)" $(BIN)/python -m pytest $(TEST_OPTIONS) -s --tier release tests/years
 
 # Every order of messages in two ceremonies, a repair and a change of the roster, on the real custodian code; minutes.
 explore: $(STAMP)
-	$(PYTEST) -n 2 --dist loadfile --tier explore
+	$(PYTEST) -n 2 --dist loadfile --tier release tests/explore
 
 # The commands of docs/guides/setup/new-cluster.md, with a home, an environment and a network namespace for each party.
 .PHONY: rehearse-install
@@ -170,7 +163,7 @@ test-images: $(STAMP)
 	scripts/system_packages.sh buildah:buildah mmdebstrap:mmdebstrap
 	$(MAKE) images
 	KEYQUORUM_IMAGE_OPTIONS="$(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)" \
-		$(BIN)/python -m pytest $(TEST_OPTIONS) --tier images tests/deploy/test_images.py
+		$(BIN)/python -m pytest $(TEST_OPTIONS) --tier release tests/deploy/test_images.py
 
 clean:
 	rm -rf $(VENV) build dist bench-results
@@ -189,7 +182,7 @@ guest-demo: $(STAMP)
 
 guest-test: $(STAMP)
 	scripts/system_packages.sh qemu-system-x86_64:qemu-system-x86 socat:socat mksquashfs:squashfs-tools
-	$(BIN)/python -m pytest $(TEST_OPTIONS) --tier guest tests/guest
+	$(BIN)/python -m pytest $(TEST_OPTIONS) --tier release tests/guest
 
 # The units under systemd as process 1, the chart on a real kubelet, and the suite's jobs without namespaces
 # (docs/reference/platforms.md). It needs root.

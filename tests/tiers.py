@@ -3,29 +3,23 @@
 Each case belongs to one tier:
 
 - ``quick`` (``make test``): a test without a marker, or with ``quick`` in a slow module
-- ``slow`` (``make test-all``): a test with ``slow``
-- a part of ``make test-release``: a test with that part's marker, or a case that ``sampled`` leaves out
+- ``slow`` (the rest of CI): a test with ``slow``
+- ``release`` (``make test-release``): a test with ``release_check``, or a case that ``sampled`` leaves out
 
 The tool for mutants imports this module before pytest does, so: PYTEST_DONT_REWRITE
 """
 
 import os
 import re
+import zlib
 from collections import defaultdict
 
 import pytest
 
 CI_TIERS = ("quick", "slow")
-PARTS = ("soak", "explore", "years", "guest", "images")
-# CI has 90 minutes, which all slow cases would exceed on two slow cores. `make soak` runs what these two leave out.
-SLOW_ONLY_IN_SOAK = re.compile(
-    r"tests/legacy/(?!test_release_1|test_later_releases)"
-    r"|tests/explore/test_(explore|older_revocations)\.py"
-    r"|tests/e2e/releases/test_(mixed_releases|upgrades_under_load)\.py"
-)
-"""The tests of nodes and protocols before release 0.5. Those of their stored data stay in CI."""
-SAMPLED_BY_DEFAULT = "tests/adversarial/"
-"""CI runs one case of each slow test here, unless the test has its own `sampled`."""
+RELEASE = "release"
+LARGE = "KEYQUORUM_RELEASE_CHECK"
+"""The variable that tells a sampled test to choose its large size."""
 EXPECTED_SKIPS = (
     # Each of these is one half of a pair: another test runs where this one cannot.
     "the liboqs C library is",
@@ -40,7 +34,8 @@ EXPECTED_SKIPS = (
 
 
 def pytest_addoption(parser):
-    parser.addoption("--tier", choices=(*CI_TIERS, *PARTS), help="run only this tier; default: quick and slow")
+    parser.addoption("--tier", choices=(*CI_TIERS, RELEASE), help="run only this tier; default: quick and slow")
+    parser.addoption("--shard", default="1/1", metavar="N/M", help="run only the Nth of M parts of the test files")
     parser.addoption("--all-cases", action="store_true", help="also run the cases that `sampled` leaves out")
     parser.addoption("--strict-skips", action="store_true", help="fail on a skip that tests/tiers.py does not expect")
 
@@ -48,14 +43,14 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     markers = (
         "quick: in `make test`, although its module is slow",
-        "slow: in `make test-all`, because it takes long or needs a system package",
-        "sampled(cases=None, part='soak'): CI runs so many cases, or a small size. The part runs all of it",
-        *(f"{part}: only in this part of `make test-release`" for part in PARTS),
+        "slow: in the rest of CI, because it takes long or needs a system package",
+        "sampled(cases=None): CI runs so many cases, or a small size. The release check runs all of it",
+        "release_check: only in `make test-release`",
     )
     for marker in markers:
         config.addinivalue_line("markers", marker)
-    if (tier := config.getoption("tier")) in PARTS:
-        os.environ[f"KEYQUORUM_{tier.upper()}"] = "1"  # a sampled test can choose its size by this
+    if config.getoption("tier") == RELEASE:
+        os.environ[LARGE] = "1"
 
 
 def evenly_spaced(cases, number):
@@ -69,48 +64,39 @@ def evenly_spaced(cases, number):
 def has_quick_tests(file):
     """By the file's text, because importing all slow modules takes long."""
     text = file.read_text()
-    if re.search(rf"(?m)^pytestmark = \[?\s*pytest\.mark\.({'|'.join(('slow', *PARTS))})\b", text):
+    if re.search(r"(?m)^pytestmark = \[?\s*pytest\.mark\.(slow|release_check)\b", text):
         return "pytest.mark.quick" in text
     return text.count("def test_") > text.count("@pytest.mark.slow")
 
 
 def _marked_tier(item):
-    """A part's marker wins. Otherwise the marker that is closest to the test does."""
+    """``release_check`` wins. Otherwise the marker that is closest to the test does."""
     names = [marker.name for marker in item.iter_markers()]
-    parts = [name for name in names if name in PARTS]
-    tier = next(iter(parts + [name for name in names if name in CI_TIERS]), "quick")
-    return "soak" if tier == "slow" and SLOW_ONLY_IN_SOAK.match(item.nodeid) else tier
-
-
-def _sampled(item):
-    is_default = item.nodeid.startswith(SAMPLED_BY_DEFAULT) and _marked_tier(item) == "slow"
-    return item.get_closest_marker("sampled", pytest.mark.sampled(1).mark if is_default else None)
-
-
-def _part_with_all_cases(item):
-    sampled = _sampled(item)
-    return sampled and sampled.kwargs.get("part", "soak")
+    return RELEASE if "release_check" in names else next((name for name in names if name in CI_TIERS), "quick")
 
 
 def tiers_of(items):
     tiers = {item: _marked_tier(item) for item in items}
     tests = defaultdict(list)
     for item in items:
-        if tiers[item] in CI_TIERS and _sampled(item):
+        if tiers[item] in CI_TIERS and item.get_closest_marker("sampled"):
             tests[item.nodeid.partition("[")[0]].append(item)
     for cases in tests.values():
-        sampled = _sampled(cases[0])
-        if sampled and sampled.args:
-            left_out = set(cases).difference(evenly_spaced(cases, *sampled.args))
-            tiers |= dict.fromkeys(left_out, _part_with_all_cases(cases[0]))
+        if size := cases[0].get_closest_marker("sampled").args:
+            tiers |= dict.fromkeys(set(cases).difference(evenly_spaced(cases, *size)), RELEASE)
     return tiers
 
 
+def _is_in_shard(file, config):
+    number, count = map(int, config.getoption("shard").split("/"))
+    return zlib.crc32(file.relative_to(config.rootpath).as_posix().encode()) % count == number - 1
+
+
 def pytest_ignore_collect(collection_path, config):
-    is_module = collection_path.match("test_*.py")
-    if is_module and config.getoption("tier") == "quick" and not has_quick_tests(collection_path):
-        return True
-    return None
+    if not collection_path.match("test_*.py"):
+        return None
+    is_in_tier = config.getoption("tier") != "quick" or has_quick_tests(collection_path)
+    return None if is_in_tier and _is_in_shard(collection_path, config) else True
 
 
 def pytest_collection_modifyitems(config, items):
@@ -118,7 +104,8 @@ def pytest_collection_modifyitems(config, items):
     wanted = {tier} if tier else set(CI_TIERS)
     tiers = tiers_of(items)
     chosen = {item for item in items if tiers[item] in wanted}
-    chosen |= {item for item in items if tiers[item] in CI_TIERS and _part_with_all_cases(item) in wanted}
+    if tier == RELEASE:
+        chosen |= {item for item in items if item.get_closest_marker("sampled")}
     if config.getoption("all_cases"):
         chosen |= {item for item in items if _marked_tier(item) in wanted}
     # The quick tier reads only some files. No test may fall between the two tiers.

@@ -13,9 +13,23 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    container: python:3.14-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: make lint
+
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: [1, 2, 3, 4]
     # The tests need root, namespaces, FUSE and Debian's packages. The init process reaps the nodes that they kill.
     container:
       image: python:3.14-bookworm
@@ -42,5 +56,5 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run
+      - run: make test-programs test test-slow TEST_OPTIONS='--strict-skips --shard ${{ matrix.shard }}/4'
         working-directory: keyquorum

@@ -20,7 +20,7 @@ from tests.support.samples.admission import CONFIG
 from tests.support.samples.certificates import certificate
 
 FOLDER = Path(__file__).parents[2] / "dist/images"
-pytestmark = [pytest.mark.images, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.release_check, pytest.mark.timeout(3600)]
 CONTAINER = """
 root=$1 folder=$2 target=$3; shift 3
 mkdir -p "$root$target"

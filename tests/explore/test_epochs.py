@@ -64,16 +64,16 @@ def unchanged():
         yield found
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
-    ("rule", "story"), [*QUICK, *(pytest.param(*each, marks=pytest.mark.explore) for each in DEEP)]
+    ("rule", "story"), [*QUICK, *(pytest.param(*each, marks=pytest.mark.release_check) for each in DEEP)]
 )
 def test_no_story_breaks_a_promise(unchanged, rule, story):
     print(unchanged[rule].run(story), "states")
 
 
 @pytest.mark.quick
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", DEFENCES)
 def test_without_a_defence_the_search_finds_an_attack(unchanged, monkeypatch, name):
     defence = DEFENCES[name]
@@ -84,7 +84,7 @@ def test_without_a_defence_the_search_finds_an_attack(unchanged, monkeypatch, na
     print(found.value)
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("limit", LIMITS)
 def test_each_exception_is_needed_and_is_a_stated_limit(unchanged, limit):
     assert f"- **{limit}" in (Path(__file__).parents[2] / "docs/guides/operator/upgrade-limits.md").read_text()

@@ -29,7 +29,7 @@ def families():
         yield {name: make() for name, make in FAMILIES.items()}
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("family", FAMILIES)
 def test_no_story_breaks_a_promise(families, family):
     search = Search(families[family])
@@ -38,14 +38,14 @@ def test_no_story_breaks_a_promise(families, family):
     assert search.valid == set(families[family].acts)
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("before", ["", "push, ", "a custodian's list, "])
 def test_only_marks_outlast_a_push_of_the_older_digest(families, before):
     Search(families["unlisted_grants"]).run(f"{before}push another, continue, push")
 
 
-@pytest.mark.sampled(3, part="explore")
-@pytest.mark.explore
+@pytest.mark.sampled(3)
+@pytest.mark.release_check
 @pytest.mark.parametrize("family", FAMILIES)
 def test_no_longer_story_breaks_a_promise(families, family):
     search = Search(families[family])
@@ -54,7 +54,7 @@ def test_no_longer_story_breaks_a_promise(families, family):
         search.sample(story, 400)
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", DEFENCES)
 def test_without_a_defence_the_search_finds_a_fault(families, monkeypatch, name):
     family, promise, *edit = DEFENCES[name]
@@ -67,12 +67,12 @@ def test_without_a_defence_the_search_finds_a_fault(families, monkeypatch, name)
     Search(families[family]).replay(defence.story, found.value.choices)
 
 
-@pytest.mark.explore
+@pytest.mark.release_check
 def test_no_order_of_notices_erases_an_epoch_that_its_owner_keeps(families):
     assert notices.search()
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("promise", "edit"),
     [

@@ -51,10 +51,10 @@ def _cases():
         yield pytest.param(cluster, ONE_LEAF, id=f"short continuation, {rule}")
         for name, story in (STORIES | LONGER).items():
             slow = name in LONGER or (story.continuation and cluster is not THREE)
-            yield pytest.param(cluster, story, id=f"{name}, {rule}", marks=[pytest.mark.explore] if slow else [])
+            yield pytest.param(cluster, story, id=f"{name}, {rule}", marks=[pytest.mark.release_check] if slow else [])
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("cluster", "story"), list(_cases()))
 def test_no_order_of_events_breaks_a_promise(cluster, story):
     search = LedgerSearch(cluster, story)
@@ -101,7 +101,7 @@ ATTACKS = [
 ]
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("promise", "defence", "cluster", "story"),
     ATTACKS,

@@ -72,14 +72,14 @@ def _cases():
     for last in (*telling, *twice):
         yield pytest.param(lambda last=last: [last], id=last.title)
     for last in LONG:
-        yield pytest.param(lambda last=last: [last], id=last.title, marks=pytest.mark.explore)
+        yield pytest.param(lambda last=last: [last], id=last.title, marks=pytest.mark.release_check)
     for first in (THREE, WITNESSED, FIVE, FIVE_WITNESSED):
         yield pytest.param(lambda first=first: first.chains(1), id=f"{first.title}, one step")
-        yield pytest.param(first.double_steps, id=f"{first.title}, two steps at once", marks=pytest.mark.explore)
+        yield pytest.param(first.double_steps, id=f"{first.title}, two steps at once", marks=pytest.mark.release_check)
         for link in first.chains(1, ["continue"]):
             if link is not first:
                 yield pytest.param(
-                    lambda link=link: link.chains(1), id=f"{link.title}, and one more", marks=pytest.mark.explore
+                    lambda link=link: link.chains(1), id=f"{link.title}, and one more", marks=pytest.mark.release_check
                 )
 
 

@@ -29,14 +29,14 @@ pytestmark = pytest.mark.slow
 
 
 def cases(quick, deep):
-    return [*quick, *(pytest.param(each, marks=pytest.mark.explore) for each in deep if each not in quick)]
+    return [*quick, *(pytest.param(each, marks=pytest.mark.release_check) for each in deep if each not in quick)]
 
 
 def attack(search):
     return next((story for world, story in search.worlds() if broken(world)), None)
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("cluster", cases([(2, 1, 2, 2)], [(2, 1, 2, 4), (3, 0, 2, 2), (3, 2, 3, 2)]), ids=str)
 def test_no_order_of_events_brings_back_a_revoked_owner(monkeypatch, cluster):
     stand_in(monkeypatch)
@@ -71,7 +71,7 @@ DEFENCES = {
 }
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("defence", DEFENCES)
 def test_without_a_defence_the_search_finds_an_attack(monkeypatch, defence):
     stand_in(monkeypatch)
@@ -169,7 +169,7 @@ class Story:
         return found
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("events", cases(QUICK, STORIES))
 def test_whole_custodians_never_serve_a_revoked_grant_and_return_to_service(tmp_path, request, events):
     story = Story(tmp_path / "cluster")

@@ -24,14 +24,14 @@ def _stand_ins(monkeypatch):
     stand_in(monkeypatch)
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_story_breaks_a_promise(kind):
     assert search(kind, range(30))["inherited rights ended"]
 
 
-@pytest.mark.sampled(3, part="explore")
-@pytest.mark.explore
+@pytest.mark.sampled(3)
+@pytest.mark.release_check
 @pytest.mark.parametrize("first", range(0, 1000, 100))
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_longer_story_breaks_a_promise(kind, first):
@@ -56,7 +56,7 @@ async def test_an_heir_creates_a_service_before_it_updates_a_disputed_one():
     assert [each.counts for each in story.rights] == [False, True]
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize(
     ("succession", "sealer"), [("a new key", "giver"), ("another owner", "giver"), ("another owner", "bob")]
 )
@@ -86,14 +86,14 @@ async def test_an_heirs_push_takes_the_name_from_what_release_0_2_has_pushed_for
         assert await story.meanings() == {("bob", 1)}
 
 
-@pytest.mark.sampled(3, part="explore")
-@pytest.mark.explore
+@pytest.mark.sampled(3)
+@pytest.mark.release_check
 @pytest.mark.parametrize("succession", names.SUCCESSIONS)
 async def test_no_short_story_gives_a_name_a_wrong_meaning(succession):
     assert [each async for each in names.faults(succession, 4)] == []
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("name", DEFENCES)
 def test_without_a_defence_the_search_finds_a_fault(monkeypatch, name):
     first, *edit = DEFENCES[name]

@@ -74,7 +74,7 @@ def first_attack(rules: Rules, chains: Iterable[Link]) -> Attack | None:
 def _cases():
     yield pytest.param(lambda: TELLING, id="telling chains")
     for first in FIRST:
-        slow = [] if first in (THREE, WITNESSED) else [pytest.mark.explore]
+        slow = [] if first in (THREE, WITNESSED) else [pytest.mark.release_check]
         yield pytest.param(lambda first=first: first.chains(1), id=f"{first.title}, one step")
         yield pytest.param(first.double_steps, id=f"{first.title}, two steps at once", marks=slow)
         yield pytest.param(lambda first=first: first.chains(2), id=f"{first.title}, two steps", marks=slow)
@@ -85,18 +85,18 @@ def _cases():
                 yield pytest.param(
                     lambda link=link: link.chains(2, MINOR),
                     id=f"{link.title}, and two more steps",
-                    marks=pytest.mark.explore,
+                    marks=pytest.mark.release_check,
                 )
 
 
-@pytest.mark.sampled(1, part="explore")
+@pytest.mark.sampled(1)
 @pytest.mark.parametrize("chains", list(_cases()))
 def test_no_chain_of_rosters_gives_two_histories(rules, chains):
     if found := first_attack(rules, chains()):
         pytest.fail(str(found))
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("check", [each for each in checks() if not any(part in each for part in OTHER_CHECKS)])
 def test_without_a_check_the_search_finds_an_attack(check):
     found = first_attack(Rules(without=check), TELLING)
@@ -104,18 +104,18 @@ def test_without_a_check_the_search_finds_an_attack(check):
     print(found)
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("part", OTHER_CHECKS)
 def test_each_other_check_exists(part):
     assert sum(part in each for each in checks()) == 1
 
 
-@pytest.mark.sampled(3, part="explore")
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("first", FIRST, ids=lambda first: first.title)
 def test_every_custodian_serves_again_whatever_it_remembers(first):
     """After a fork, the further roster is a continuation. Without one, only the stated limit needs it."""
     rules = Rules(waits_for_absent=True)
-    length = 2 if first in (THREE, WITNESSED) or "KEYQUORUM_EXPLORE" in os.environ else 1
+    length = 2 if first in (THREE, WITNESSED) or "KEYQUORUM_RELEASE_CHECK" in os.environ else 1
     for last in first.chains(length):
         assert not [str(each) for each in stuck(rules, last, "continue")]
         if last.by_ledger:

@@ -28,7 +28,7 @@ from keyquorum_gpu_worker.worker import Worker
 from tests.support.agents import describe
 from tests.support.machines.guest import ADDITIONS, changed_volume
 
-pytestmark = [pytest.mark.guest, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.release_check, pytest.mark.timeout(3600)]
 
 LOOK_AROUND = """
 import json, os, ssl, subprocess, numpy

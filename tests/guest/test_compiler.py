@@ -6,7 +6,7 @@ from deploy.guest.nvidia import add_packages
 from deploy.guest.packages import pinned
 from deploy.guest.toolbox import run_inside
 
-pytestmark = pytest.mark.guest
+pytestmark = pytest.mark.release_check
 
 SOURCE = """#include <Python.h>
 #include <omp.h>

@@ -10,7 +10,7 @@ from deploy.guest.packages import pinned
 from deploy.images.role_files import ROOT
 from keyquorum_gpu_worker.guest.network import LEASE_SCRIPT, dhcp_client
 
-pytestmark = pytest.mark.guest
+pytestmark = pytest.mark.release_check
 
 # Like Google Cloud's lease, the network does not contain the router. The guest must ignore the last four options.
 SERVER = """

@@ -17,7 +17,7 @@ from deploy.guest.trial import trial
 from deploy.images.role_files import ROOT
 from keyquorum.jobs.job import FINAL_STATES
 
-pytestmark = [pytest.mark.guest, pytest.mark.timeout(7200)]
+pytestmark = [pytest.mark.release_check, pytest.mark.timeout(7200)]
 
 SECRET = b"patient 4711 has a rare disease\n"
 READ_THE_DATA = """

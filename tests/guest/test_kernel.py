@@ -19,7 +19,7 @@ from deploy.guest.build import _CMDLINE
 from deploy.guest.packages import Archive, pinned
 from deploy.images.role_files import ROOT
 
-pytestmark = pytest.mark.guest
+pytestmark = pytest.mark.release_check
 
 SECRET = "patient-0815"
 # Without a stack, the program crashes. The last line stands for a panic, which the host can cause with a failing disk.

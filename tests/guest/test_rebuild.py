@@ -10,7 +10,7 @@ import pytest
 from deploy.guest.build import FILES
 from deploy.images.role_files import ROOT
 
-pytestmark = [pytest.mark.guest, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.release_check, pytest.mark.timeout(3600)]
 OTHER_MACHINE = ["unshare", "--map-root-user", "--uts", "sh", "-c", 'hostname other && exec "$@"', "-"]
 
 

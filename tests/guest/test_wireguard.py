@@ -14,7 +14,7 @@ from deploy.images.role_files import ROOT
 from keyquorum_gpu_worker.guest.disks import ROOT_NAME
 
 pytestmark = [
-    pytest.mark.guest,
+    pytest.mark.release_check,
     pytest.mark.skipif(not shutil.which("qemu-system-x86_64"), reason="this needs qemu-system-x86"),
     pytest.mark.timeout(3600),
 ]

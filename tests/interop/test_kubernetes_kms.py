@@ -101,7 +101,7 @@ def test_an_api_server_starts_at_a_gateway_without_state_while_a_custodian_is_aw
             assert read(kubernetes, "old") == read(kubernetes, "new") == SECRET
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_refusal_stops_writes_but_not_the_reads_of_a_running_api_server(tmp_path):
     with started(tmp_path) as (kubernetes, cluster, _), kubernetes.api_server(ENCRYPTED):
         write(kubernetes, "old")

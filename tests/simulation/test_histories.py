@@ -39,7 +39,7 @@ def test_every_operation_works(simulate):
     assert "pull bob d0 -> ok" in audit
 
 
-@pytest.mark.parametrize("older", ["coordinator", pytest.param("custodians", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("older", ["coordinator", pytest.param("custodians", marks=pytest.mark.release_check)])
 def test_custodians_return_with_the_coordinator_and_rights_are_signed_again(simulate, older):
     story = (
         f"2-of-3; grant d0 bob g1; grant d0 carol g2; add_member alice carol; lose_everything {older}; heal;"
@@ -66,7 +66,7 @@ def test_a_wrong_clock_at_the_coordinator_expires_and_stops_nothing(simulate):
     [
         "2-of-3; back_up_custodians; grant d0 bob g1; lose_several 2",
         *(
-            pytest.param(story, marks=pytest.mark.soak)
+            pytest.param(story, marks=pytest.mark.release_check)
             for story in (
                 "2-of-3; lose ch-1; lose de-1",
                 "2-of-3; back_up_custodians; grant d0 bob g1; lose_several 3",
@@ -109,7 +109,7 @@ def test_an_operators_next_command_sends_a_roster_that_the_board_could_not_store
     assert "revoke_owner bob -> ok" in simulate("--story", story)
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.parametrize(
     "story",
     [
@@ -137,14 +137,12 @@ def test_a_job_is_cancelled_although_the_coordinator_refuses(simulate):
     assert "refuse_cancel j1 -> STATE" in simulate("--story", "2-of-3; submit alice k0 later j1; refuse_cancel j1")
 
 
-@pytest.mark.sampled(1)
 @pytest.mark.parametrize("fault", ["fill_disk coordinator", "lose_blocks d0", "kill ch-1; status; cut_off de-1"])
 def test_the_status_promises_nothing_that_fails(simulate, fault):
     told = simulate("--story", f"2-of-3; grant d0 bob g1; status; {fault}; status")
     assert "status -> ok -> ok -> ok -> ok -> ok" in told, told
 
 
-@pytest.mark.soak
 def test_a_seed_repeats_every_message(simulate):
     story = "2-of-3; lose_messages de-1; crash_after coordinator 4; rotate k0; restart; push bob k0 d1"
     first, again, other = (re.findall(r"messages (\w{12})", simulate("--story", story, "--seed", n)) for n in "112")
@@ -155,8 +153,8 @@ def test_a_seed_repeats_every_message(simulate):
     ("seed", "topics"),
     [
         ("1", "grants,keys,lies,overlaps,teams"),
-        pytest.param("3000", "keys,restores", marks=pytest.mark.soak),
-        pytest.param("405", "forks,keys,rules", marks=pytest.mark.soak),
+        ("3000", "keys,restores"),
+        pytest.param("405", "forks,keys,rules", marks=pytest.mark.release_check),
     ],
 )
 def test_a_random_history_keeps_the_invariants(simulate, seed, topics):
@@ -190,7 +188,7 @@ def test_overlapping_changes_undo_nothing_that_was_acknowledged(simulate):
     assert re.search(r"compute alice d0 -> .*\n.* & kill coordinator", told), told
 
 
-@pytest.mark.parametrize("kind", ["2-of-3", pytest.param("3-of-5", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("kind", ["2-of-3", pytest.param("3-of-5", marks=pytest.mark.release_check)])
 def test_a_fork_gives_no_new_right_and_serves_only_for_a_while(simulate, kind):
     story = f"{kind}; submit alice k0 now j1; fork_ledger; revoke_job j1; revoke_service v0; heal"
     told, _, audit = simulate("--story", story).partition("The story has ended")
@@ -207,13 +205,13 @@ def test_data_survives_a_stricter_rule_and_new_custodians(simulate):
     assert "pull bob d0 -> ok" in audit
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_cluster_grows_to_a_rule_under_which_its_old_custodians_are_no_quorum(simulate):
     told = simulate("--story", "2-of-3; change_rule 4-of-5; rewrap d0")
     assert all(f"{line} -> ok" in told for line in ("change_rule 4-of-5", "rewrap d0")), told
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_rule_that_is_changed_while_all_custodians_are_lost_takes_effect_with_their_restore(simulate):
     story = "2-of-3; change_rule 2-of-5; lose_several 5; change_rule 3-of-5"
     assert "pull alice d0 -> ok" in simulate("--seed", "6091232", "--story", story).partition("The story has ended")[2]
@@ -249,7 +247,10 @@ def test_an_operator_who_has_missed_a_roster_admits_a_new_coordinator(simulate):
     [
         ("2-of-3", 1),
         ("2-of-3", 2),
-        *(pytest.param(*case, marks=pytest.mark.soak) for case in (("2-of-3", 3), ("3-of-5", 2), ("3-of-5", 3))),
+        *(
+            pytest.param(*case, marks=pytest.mark.release_check)
+            for case in (("2-of-3", 3), ("3-of-5", 2), ("3-of-5", 3))
+        ),
     ],
 )
 def test_a_coordinator_without_a_backup_is_replaced_together_with_custodians(simulate, kind, count):

@@ -33,7 +33,7 @@ from tests.support.processes.hospital import Hospital
 from tests.support.processes.mixed import release_source
 
 pytestmark = [
-    pytest.mark.years,
+    pytest.mark.release_check,
     pytest.mark.timeout(3600),
     needs_softhsm,
 ]

@@ -33,7 +33,7 @@ from tests.support.lies.trial import Trial, stage, stages
 __all__ = ["stage", "stages"]
 pytestmark = [pytest.mark.slow, pytest.mark.sampled]
 
-SOAK = "KEYQUORUM_SOAK" in os.environ
+SOAK = "KEYQUORUM_RELEASE_CHECK" in os.environ
 ALWAYS = {
     "key_rotate",
     "key_export",

@@ -71,7 +71,7 @@ class Body(io.RawIOBase):
         return self.block.readinto(buffer)
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.timeout(3600)
 def test_100_gib_with_five_kills_and_constant_memory():
     vectors, memory = load("data-set"), []

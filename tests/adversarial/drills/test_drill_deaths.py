@@ -177,7 +177,7 @@ async def test_killed_at_any_point_of_a_drill_a_coordinator_undoes_it(deaths: De
     assert report.passed
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", KINDS)
 async def test_killed_at_every_point_of_every_drill_a_coordinator_undoes_it(deaths: Deaths, kind: str) -> None:
@@ -190,7 +190,7 @@ async def test_killed_at_every_point_of_every_drill_a_coordinator_undoes_it(deat
     assert number > (2 if kind in DOES_NOTHING else LEAST)
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     ("kind", "left"),

@@ -32,7 +32,7 @@ from keyquorum_custodian.ledger.store import ScratchLedgerStore
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Witness
 from tests.support.ledger import MemoryLog
-from tests.support.scenes.witness_scene import FixedVoters
+from tests.support.scenes.witness_scene import lone_witness
 
 pytestmark = pytest.mark.slow
 
@@ -156,7 +156,7 @@ class Committee:
         self.clock.now = START
         nodes = []
         for name in self.honest:
-            witness = Witness(self.trust, self.signers[name], Store(), self.clock, max_age=600, vouchers=FixedVoters)  # type: ignore[arg-type]
+            witness = lone_witness(self.trust, self.signers[name], Store(), self.clock, name)
             nodes.append(Node(name, witness, "", (), {}))
         for node in nodes:
             self.show(node, SHARED)
@@ -335,14 +335,14 @@ def test_fresh_cosignatures_on_an_old_part_are_too_weak(monkeypatch: pytest.Monk
     assert committee.search(committee.two_ledgers)[1] is None, "the other one does not release meanwhile"
 
 
-@pytest.mark.explore
+@pytest.mark.release_check
 @pytest.mark.timeout(3600)
 def test_more_leaves_in_two_of_three() -> None:
     committee = Committee(*TWO_OF_THREE, leaves=4)
     search(committee, committee.undecided, committee.two_ledgers, committee.hidden, states=3000)
 
 
-@pytest.mark.explore
+@pytest.mark.release_check
 @pytest.mark.timeout(3600)
 def test_more_leaves_in_three_of_five() -> None:
     committee = Committee(*THREE_OF_FIVE, leaves=2)

@@ -113,7 +113,7 @@ def test_a_use_withstands_a_lie(matrix, use, lie):
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("use", USES)
 def test_a_use_withstands_every_lie(matrix, use):

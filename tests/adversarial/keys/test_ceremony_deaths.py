@@ -28,7 +28,7 @@ from tests.support.fuses import Death, Fuse, MortalKeystore, burning, restart, s
 pytestmark = [pytest.mark.slow, pytest.mark.sampled]
 
 LOST = "no-1"
-SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
+SOAK = bool(os.environ.get("KEYQUORUM_RELEASE_CHECK"))
 FIVE = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"), ("jp-1", "JP"), (LOST, "NO"))
 COMMITTEES = {"2 of 3": (THREE, TWO_OF_THREE), "3 of 5": (FIVE, {"at_least": 3})}
 WHICH = list(COMMITTEES) if SOAK else ["2 of 3"]

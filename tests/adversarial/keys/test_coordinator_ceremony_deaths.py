@@ -30,7 +30,7 @@ from tests.support.scenes.ceremony_kinds import LOST, STAGES, ApprovingLink, coo
 
 pytestmark = [pytest.mark.slow, pytest.mark.sampled]
 
-SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
+SOAK = bool(os.environ.get("KEYQUORUM_RELEASE_CHECK"))
 
 
 @dataclass(frozen=True)

@@ -506,7 +506,7 @@ def test_mistakes_in_the_file_are_named(called):
             called.plan(**change)
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_cluster_without_a_board_gets_one_and_keeps_its_keys(founded):
     founded.agree(quorum=3)
     founded.inbox("olga").items()
@@ -552,7 +552,7 @@ def states_of(folder, copies):
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("role", ["owner", "worker", "custodian"])
 def test_joining_continues_from_every_state_that_a_kill_can_leave(founded, role):

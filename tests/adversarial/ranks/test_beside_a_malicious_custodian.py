@@ -39,7 +39,7 @@ def cause(running, *faults):
         (running.layout.root / name).touch()
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_ranks_outlast_a_rotation_and_a_new_roster_beside_a_liar(running, client, job, tmp_path):
     cause(running, "lie")
     layout, made = running.layout, tmp_path / "roster.json"
@@ -59,7 +59,7 @@ def test_ranks_outlast_a_rotation_and_a_new_roster_beside_a_liar(running, client
     assert NEXT_ATTEMPT not in b"".join(client.logs(submitted))
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_all_ranks_stop_when_their_job_is_revoked(running, second, client, job, capsys):
     cause(running, "lie")
     submitted = submit(running, client, job, "print('begun', flush=True); time.sleep(100)")

@@ -148,6 +148,6 @@ def releases(node, key_id):
 @pytest.mark.sampled
 @pytest.mark.timeout(3600)
 def test_no_history_gives_away_or_loses_an_epoch():
-    count = 300 if os.environ.get("KEYQUORUM_SOAK") else 3
+    count = 300 if os.environ.get("KEYQUORUM_RELEASE_CHECK") else 3
     how = settings(max_examples=count, stateful_step_count=14, phases=[Phase.generate])
     run_state_machine_as_test(Histories, settings=how)

@@ -34,7 +34,7 @@ from tests.support.vendor import MEASUREMENT, development_chip, inventory_json, 
 __all__ = ["world"]
 pytestmark = pytest.mark.slow
 
-SEEDS = range(40 if os.environ.get("KEYQUORUM_SOAK") else 2)
+SEEDS = range(40 if os.environ.get("KEYQUORUM_RELEASE_CHECK") else 2)
 VECTORS = json.loads((Path(__file__).parents[3] / "docs/spec/vectors/outlook.json").read_text())["vectors"]
 CHIP = HardwareId("sev-snp", development_chip().chip_id.hex())
 FORBID = '@id("own") forbid (principal{}, action == Action::"release", resource) when {{ {} }};'

@@ -11,7 +11,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from tests.support.boards.linked import PASSPHRASE, linked
 
 __all__ = ["linked"]
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release_check, pytest.mark.timeout(900)]
 
 
 def test_commands_refuse_or_warn_first(linked):

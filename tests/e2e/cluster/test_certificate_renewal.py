@@ -23,7 +23,7 @@ def site(tmp_path):
         yield made
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_certificates_renew_and_ends_are_announced_without_a_restart(site):
     coordinator, custodian = site.cluster.coordinator, site.cluster.custodians["is-1"]
     alice = site.layout.root / "alice-cert.pem"
@@ -53,7 +53,7 @@ def test_certificates_renew_and_ends_are_announced_without_a_restart(site):
     assert site.client("job", "list", status=1)["error"]["reason"] == "REVOKED"
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_both_ends_name_a_callers_expired_certificate(site):
     site.change_roster("--expires", 800)
     site.restart(site.cluster.coordinator)
@@ -70,7 +70,7 @@ def test_both_ends_name_a_callers_expired_certificate(site):
     site.client("job", "list")
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_the_certificates_in_the_roster_are_renewed_every_ten_years(site):
     file = site.encrypt()
     site.cluster.stop()

@@ -96,7 +96,7 @@ def test_jobs_and_ceremonies_need_no_port(site, job):
     assert reach["called_at"]
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_drills_need_no_port(site):
     site.client("key", "create", "canary", "--canary", "--retain", "0s")
     site.client("drill", "run", "full", "--key", "canary")

@@ -24,7 +24,7 @@ from tests.support.software import digest, image_config, shell_layer, write
 
 SIZE = int(os.environ.get("KEYQUORUM_IMAGE_GIB", "64")) << 30
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release_check,
     pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces"),
     pytest.mark.timeout(7200),
 ]

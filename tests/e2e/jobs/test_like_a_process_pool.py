@@ -59,7 +59,7 @@ def two_workers(tmp_path_factory):
         yield running
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("script", LIBRARIES)
 def test_a_script_with_real_libraries_prints_the_same(two_workers, tmp_path, script):

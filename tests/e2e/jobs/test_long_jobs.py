@@ -174,7 +174,7 @@ time.sleep(100)
         assert client.wait(submitted, timeout=90) == "completed"
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_job_continues_after_a_crash_and_on_another_worker_after_a_drain(running, job, tmp_path):
     with running.connect() as client:
         with idle(running), other_worker(running, tmp_path, "--drain", "0.2") as worker:

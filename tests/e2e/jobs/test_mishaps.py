@@ -25,7 +25,7 @@ from tests.support.outside.softhsm import a_token, needs_softhsm
 from tests.support.processes.aging import KEY, THREE, Aging, MovedClock, aging, configure
 
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release_check,
     pytest.mark.timeout(600),
 ]
 

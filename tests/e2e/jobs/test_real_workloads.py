@@ -17,7 +17,7 @@ from tests.support.software import write
 
 __all__ = ["second"]
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release_check,
     pytest.mark.timeout(1800),
 ]
 

@@ -176,7 +176,7 @@ def test_one_operator_s_no_stops_it_and_is_told_with_its_name(running: Operated)
     ordered = running.later("key", "rotate", "k3", "--fresh", status=1)
     running.wait_asked("ch-2")
     live = next(each for each in running.client("key", "ceremonies", "k3")["ceremonies"] if each["step"] == "propose")
-    given_up = running.client("key", "cancel", live["ceremony_id"], "--why", "not today")
+    given_up = running.client("key", "cancel", live["ceremony_id"], "--reason", "not today")
     assert given_up["step"] == "cancelled"
     assert "not today" in ordered.result(60)["error"]["message"]
     assert not running.pending("ch-2")
@@ -199,7 +199,7 @@ def test_a_custodian_s_own_policy_stops_what_operators_ordered_and_is_named(runn
     assert running.client("key", "rotate", "k5")["epoch"] == 2
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_lost_custodian_is_replaced_under_its_id_and_a_job_outlives_another_rule(
     running: Operated, job: Path, tmp_path: Path
 ) -> None:

@@ -15,7 +15,7 @@ from tests.support.processes.aging import MovedClock
 
 __all__ = ["linked"]
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release_check, pytest.mark.timeout(900)]
 
 IN_FORCE = "This list is in force now"
 
@@ -81,7 +81,7 @@ def test_a_sanctions_list_changes(linked):
 
 def test_a_workers_attestation_fails(linked):
     guide = Guide("incidents/attestation-failure.md", CHIP_ID=chip_of(linked), HEX="ab" * 48)
-    linked.run(COORDINATOR, f"keyquorum-coordinator worker quarantine {WORKER} --why test --dir DIR")
+    linked.run(COORDINATOR, f"keyquorum-coordinator worker quarantine {WORKER} --reason test --dir DIR")
     linked.until("olga", guide("keyquorum status"), "quarantine")
     linked.run("ch-1", guide("quarantine list"))
     assert WORKER in linked.run(COORDINATOR, guide("worker list"), status=1)

@@ -47,7 +47,7 @@ def test_the_model(reader):
     reader.follow("protected-model")
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_the_variational_loop(tmp_path):
     with Reader(tmp_path) as reader:
         reader.follow("first-job")
@@ -55,7 +55,6 @@ def test_the_variational_loop(tmp_path):
         reader.follow("variational-loop")
 
 
-@pytest.mark.soak
 def test_the_risk_simulation(tmp_path):
     """This tutorial also needs the extra `prepare` and the webhook, so it runs in the development environment."""
     with Reader(tmp_path) as reader:

@@ -145,7 +145,7 @@ def test_a_renewal_says_what_the_admins_must_run(cluster):
     assert process.wait() == 0
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(cluster):
     join = "keyquorum-custodian join LINK --dir ~/jp-1 --id jp-1 --jurisdiction JP --address 192.0.2.9:7443"
     process, _ = cluster.start("jp-1", f"{join} --accept review")
@@ -175,7 +175,7 @@ def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(clus
     assert peek_roster((folder(cluster, "gpu-1") / "roster.json").read_bytes()).version == 2
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_an_operator_is_replaced(cluster):
     if (folder(cluster, "jp-1")).exists():
         cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 --accept automatic")
@@ -196,7 +196,7 @@ def test_an_operator_is_replaced(cluster):
     assert refused.value.reason is Reason.REVOKED
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_the_servers_stop_cleanly_and_start_again_with_their_first_commands(cluster):
     for name in ("gpu-1", "ch-1", "main"):
         process = cluster.parties[name].processes[0]
@@ -209,7 +209,7 @@ def test_the_servers_stop_cleanly_and_start_again_with_their_first_commands(clus
     run_job(cluster, "fourth")
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_apply_gives_the_old_epochs_to_the_successor_of_a_lost_custodian(cluster):
     cosigner = "ueli" if cluster.parties["ueli"].processes else "per"
     for process in cluster.parties["is-1"].processes:

@@ -18,7 +18,7 @@ from scripts.rehearse_install import Party, Rehearsal, read_steps
 
 pytestmark = [
     pytest.mark.timeout(900),
-    pytest.mark.soak,
+    pytest.mark.release_check,
 ]
 
 

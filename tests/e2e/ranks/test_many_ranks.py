@@ -37,7 +37,7 @@ from tests.support.processes.two_coordinators import two_coordinators
 from tests.support.software import docker_archive, shell_layer, tar, write
 
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release_check,
     pytest.mark.timeout(900),
 ]
 MPI_PACKAGES = ("openmpi-bin", "openmpi-common", "libopenmpi3", "libpmix2")

@@ -142,7 +142,7 @@ def test_the_limits_of_a_grant_hold_for_the_sum_of_all_ranks(running, client, jo
             assert b"0123" not in result.log + b"".join(client.logs(held))
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_packed_job_runs_on_workers_that_were_started_for_it(
     running, second, client, job, tmp_path, capsys, monkeypatch
 ):
@@ -169,7 +169,7 @@ def test_a_packed_job_runs_on_workers_that_were_started_for_it(
     assert [(tmp_path / "out" / name).read_text() for name in ("other", "rank-1/other")] == ["1", "0"]
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_the_ranks_outlast_a_restart_of_the_coordinator_and_a_pool_takes_a_rank(running, second, client, job, tmp_path):
     script = "print('begun', flush=True); time.sleep(15); (OUT / 'other').write_text(exchange(str(RANK)))"
     with idle(running):
@@ -187,7 +187,7 @@ def test_the_ranks_outlast_a_restart_of_the_coordinator_and_a_pool_takes_a_rank(
     assert NEXT_ATTEMPT not in b"".join(client.logs(submitted))
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_rank_whose_evidence_is_refused_starts_no_program_and_is_replaced(running, second, client, job, tmp_path):
     folder = shutil.copytree(running.layout.worker, tmp_path / "changed")
     (folder / "platform" / "measurement").write_text("0" * 96)
@@ -199,7 +199,7 @@ def test_a_rank_whose_evidence_is_refused_starts_no_program_and_is_replaced(runn
     assert sorted(b"".join(client.logs(submitted, timeout=120)).splitlines()) == [b"[rank 0] 1", b"[rank 1] 0"]
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_policy_sees_the_number_of_machines(running, client, job):
     rule = '@id("alone") forbid (principal, action, resource is Job) when { resource.nodes > 1 };'
     with deciding(running, operator_of(running), rule, *(name for name, _ in running.layout.custodians)):

@@ -16,7 +16,7 @@ from tests.support.machines import lan as machines
 from tests.support.machines.cluster_on_lan import KEY, cluster_on
 
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release_check,
     pytest.mark.timeout(1800),
 ]
 EXAMPLES = Path(__file__).parents[3] / "examples"

@@ -17,7 +17,7 @@ from tests.support.outside.slurm import slurm_cluster
 from tests.support.processes.scheduling import SUM_OF_RANKS, idle, other_worker, submit_script
 
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release_check,
     pytest.mark.timeout(900),
 ]
 EXAMPLES = Path(__file__).parents[3] / "examples"

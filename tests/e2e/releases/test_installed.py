@@ -88,7 +88,7 @@ def test_the_webhook_checks_a_manifest(machine):
     assert "runtimeClassName" in machine.run(command, "check", "--config", "admission.toml", "--show", "job.yaml")
 
 
-@pytest.mark.parametrize("installed", [from_wheels, pytest.param(from_git, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("installed", [from_wheels, pytest.param(from_git, marks=pytest.mark.release_check)])
 def test_a_trial_gives_the_energy(machine, installed):
     out = machine.home / f"trial-{installed.__name__}"
     machine.run(installed(machine) / "keyquorum", "job", "try", "h2_vqe", "--out", out)
@@ -148,12 +148,12 @@ def lowest(machine):
     return machine.environment("lowest", ["scripts/lowest.lock"], [wheel])
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_the_demo_runs_with_the_lowest_versions(machine, lowest):
     assert json.loads(machine.run(lowest / "keyquorum", "demo", "--json"))["result"]["energy_hartree"] == ENERGY
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_all_modules_and_extras_load_with_the_lowest_versions(machine, lowest):
     packages = [role.package for role in ROLES.values()]
     assert lacking(machine, lowest, "keyquorum_local", *packages).keys() == {"cupy"}  # the example can use it
@@ -163,7 +163,7 @@ def test_all_modules_and_extras_load_with_the_lowest_versions(machine, lowest):
         machine.run(lowest / "python", "-I", "probe.py", "commands", role.program, *lines)
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_the_reasons_for_the_lowest_versions_hold(lowest):
     """The demo does not notice these."""
     tests = [

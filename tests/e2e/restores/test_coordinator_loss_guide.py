@@ -82,7 +82,7 @@ def let_per_miss_a_roster(linked):
     return installed_roster(linked, "ch-1")
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_two_rosters_of_one_version_are_named_and_the_way_out_works(linked):
     in_force = let_per_miss_a_roster(linked)
     first = Replacement(linked)
@@ -103,7 +103,6 @@ def test_two_rosters_of_one_version_are_named_and_the_way_out_works(linked):
     check_secret(linked)
 
 
-@pytest.mark.soak
 def test_an_operator_who_has_missed_a_roster_learns_it_from_the_custodians(linked):
     in_force = let_per_miss_a_roster(linked)
     check_that_files_give_no_second_roster(linked)
@@ -129,7 +128,7 @@ def test_an_operator_who_has_missed_a_roster_learns_it_from_the_custodians(linke
     check_secret(linked)
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_false_links_and_wrong_words_change_nothing(linked):
     encrypt_secret(linked)
     start = f"keyquorum-coordinator start --dir DIR --cluster demo --address {linked.host}:7643"
@@ -152,7 +151,7 @@ def test_false_links_and_wrong_words_change_nothing(linked):
     assert "The signed documents match" in linked.run("olga", "keyquorum cluster plan")
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_reviewing_admin_and_a_custodian_that_was_down_need_one_command_each(linked):
     linked.run("de-1", "keyquorum-custodian review --dir DIR --accept review")
     encrypt_secret(linked)
@@ -173,7 +172,7 @@ def test_a_reviewing_admin_and_a_custodian_that_was_down_need_one_command_each(l
     linked.run("olga", "keyquorum key rotate demo")
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_killed_commands_are_repeated_and_the_successor_is_lost_too(linked):
     encrypt_secret(linked)
     first = Replacement(linked)
@@ -197,7 +196,7 @@ def test_killed_commands_are_repeated_and_the_successor_is_lost_too(linked):
     assert tomllib.loads((linked.folder("alice") / "profile.toml").read_text())["coordinator"].endswith(":7643")
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_pool_and_a_custodian_without_a_port_follow(linked):
     settings = linked.folder("is-1") / "custodian.toml"
     linked.stop("is-1")

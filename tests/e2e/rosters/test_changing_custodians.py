@@ -103,7 +103,6 @@ def test_work_goes_on_while_the_cluster_grows_and_each_admin_approves_once(linke
     assert "covers" not in linked.until("de-1", "keyquorum-custodian approve --dir DIR", "renew")
 
 
-@pytest.mark.soak
 def test_an_owner_moves_everything_once_the_new_epoch_is_backed_up(linked):
     home = linked.home("alice")
     for name in ("cohort", "warned", "mislaid"):
@@ -162,7 +161,7 @@ def test_a_migration_that_was_interrupted_after_a_new_header_is_completed(linked
     assert [(row["epoch"], row["files"]) for row in dependents] == [(2, 1)]
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_one_custodian_of_five_is_exchanged_and_the_old_epoch_is_erased(linked):
     new = {"no-1": join(linked, "no-1", 7460), "se-1": join(linked, "se-1", 7461)}
     growing = apply(linked, dict.fromkeys(CUSTODIANS) | new, 3)

@@ -48,7 +48,7 @@ def alarms(running: Operated) -> set[tuple[str, str]]:
     return {(each["alarm"], each["seat"]) for each in rows if each["type"] == "alarm"}
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_job_runs_on_an_old_key_after_new_operators_were_installed(
     running: Operated, job: Path, tmp_path: Path
 ) -> None:

@@ -55,7 +55,7 @@ def works_under(running: Operated, digest: str, *names: str) -> bool:
     return all(found[name].serving and found[name].roster_digest == digest for name in names)
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 @pytest.mark.timeout(1200)
 def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
     running: Operated, job: Path, tmp_path: Path

@@ -117,7 +117,7 @@ def test_a_user_reaches_the_version_that_the_file_names(running, client, tmp_pat
         eventually(lambda: agent.process.poll() is not None, "the agent ends", 60)
 
 
-@pytest.mark.parametrize("greeting", ["quick", pytest.param("slow", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("greeting", ["quick", pytest.param("slow", marks=pytest.mark.release_check)])
 def test_a_connection_waits_for_the_next_version(running, client, tmp_path, greeting):
     port, file = choose_port(), tmp_path / "file.kqservice"
     client.service_create(version(tmp_path, port, "one"), key=KEY, until="1h")

@@ -11,7 +11,7 @@ from zipfile import ZipFile
 import pytest
 
 pytestmark = [
-    pytest.mark.soak,
+    pytest.mark.release_check,
     pytest.mark.timeout(900),
 ]
 EXAMPLE = Path(__file__).parents[3] / "examples" / "encrypted_scoring"

@@ -19,7 +19,7 @@ from tests.support.software import write
 
 pytestmark = [
     pytest.mark.timeout(900),
-    pytest.mark.soak,
+    pytest.mark.release_check,
 ]
 
 

@@ -12,7 +12,7 @@ from tests.support.processes.aging import MovedClock
 
 __all__ = ["linked"]
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release_check, pytest.mark.timeout(900)]
 
 DAY = 86400
 guide = Guide("incidents/wrong-clock.md")

@@ -14,7 +14,7 @@ import pytest
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.certificates import self_signed
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.release_check
 NOW = int(time.time())
 SERVER = self_signed("demo", "coordinator", "main", now=NOW)
 CLIENT = self_signed("demo", "owner", "alice", now=NOW)

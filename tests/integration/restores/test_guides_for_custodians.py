@@ -106,7 +106,7 @@ def test_two_custodians_are_restored_from_backups_of_different_ages(linked):
     assert "epoch 4: active" in linked.run("de-1", guide("custodian status"))
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_a_custodian_without_a_backup_is_replaced(linked):
     guide = Guide("incidents/custodian-loss.md")
     encrypt(linked, "first")

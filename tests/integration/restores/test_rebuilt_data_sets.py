@@ -48,7 +48,7 @@ async def lists(scene):
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("database", ["none", pytest.param("older", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("database", ["none", pytest.param("older", marks=pytest.mark.release_check)])
 async def test_no_list_changes(scene, folder, tmp_path, database):
     older = database_of(scene.running)
     await rotate(scene)

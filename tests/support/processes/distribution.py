@@ -16,7 +16,7 @@ class ByCluster(LoadFileScheduling):
 
     def _split_scope(self, nodeid):
         file = super()._split_scope(nodeid)
-        if file == _LONGEST and self.config.getoption("tier") == "soak":
+        if file == _LONGEST and self.config.getoption("tier") == "release":
             return f"{file} {zlib.crc32(nodeid.encode()) % 3}"
         return "cluster" if shares_the_cluster(self.config.rootpath / file) else file
 

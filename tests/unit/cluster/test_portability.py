@@ -1,4 +1,4 @@
-"""Runs client tests without the features that macOS and Windows lack. With KEYQUORUM_SOAK, it runs all of them."""
+"""Runs client tests without the features that macOS and Windows lack. With KEYQUORUM_RELEASE_CHECK, it runs all of them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WITH_FILES = ("arguments", "data", "files", "results", "storage")
 @pytest.mark.sampled
 @pytest.mark.timeout(900)
 def test_the_clients_tests_pass_with_the_standard_library_of_windows(tmp_path):
-    names = ["*"] if os.environ.get("KEYQUORUM_SOAK") else WITH_FILES
+    names = ["*"] if os.environ.get("KEYQUORUM_RELEASE_CHECK") else WITH_FILES
     files = [file for name in names for file in sorted(HERE.parent.glob(f"*/test_client_{name}.py"))]
     assert len(files) >= len(WITH_FILES)
     command = [

@@ -287,7 +287,7 @@ def test_seeds_to_a_token_with_deaths_at_any_statement_leave_nothing_there_after
     assert most == 1
 
 
-@pytest.mark.soak
+@pytest.mark.release_check
 @needs_softhsm
 @alone
 def test_from_one_key_of_a_token_to_another_and_to_a_passphrase_leaves_no_key_of_before(tmp_path: Path) -> None:

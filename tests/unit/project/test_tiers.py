@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import PARTS, evenly_spaced, has_quick_tests
+from tests.tiers import LARGE, evenly_spaced, has_quick_tests
 
 ROOT = Path(__file__).parents[3]
 SAMPLE = """
@@ -16,12 +16,12 @@ import pytest
 def test_plain(): pass
 
 @pytest.mark.sampled(2)
-@pytest.mark.parametrize("n", [0, 1, 2, pytest.param(3, marks=pytest.mark.explore)])
+@pytest.mark.parametrize("n", [0, 1, 2, pytest.param(3, marks=pytest.mark.release_check)])
 def test_cases(n): pass
 
 @pytest.mark.sampled
 def test_size():
-    assert "KEYQUORUM_SOAK" not in os.environ or pytest.xfail("large")
+    assert "KEYQUORUM_RELEASE_CHECK" not in os.environ or pytest.xfail("large")
 """
 SLOW_SAMPLE = """
 import pytest
@@ -34,7 +34,7 @@ def test_slow(): pass
 def test_quick(): pass
 
 @pytest.mark.quick
-@pytest.mark.soak
+@pytest.mark.release_check
 def test_long(): pass
 """
 
@@ -42,9 +42,8 @@ def test_long(): pass
 @pytest.fixture
 def run(pytester, monkeypatch):
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    for part in PARTS:
-        monkeypatch.setenv(f"KEYQUORUM_{part.upper()}", "")  # so that it is restored afterwards
-        monkeypatch.delenv(f"KEYQUORUM_{part.upper()}")
+    monkeypatch.setenv(LARGE, "")  # so that it is restored afterwards
+    monkeypatch.delenv(LARGE)
     return lambda *options: pytester.inline_run("-p", "tests.tiers", "--strict-markers", *options)
 
 
@@ -59,13 +58,19 @@ def names(reports):
         (["--tier=quick"], ["cases[0]", "cases[2]", "plain", "quick", "size"], []),
         (["--tier=quick", "--all-cases"], ["cases[0]", "cases[1]", "cases[2]", "plain", "quick", "size"], []),
         (["--tier=slow"], ["slow"], []),
-        (["--tier=soak"], ["cases[0]", "cases[1]", "cases[2]", "long"], ["size"]),
-        (["--tier=explore"], ["cases[3]"], []),
+        (["--tier=release"], ["cases[0]", "cases[1]", "cases[2]", "cases[3]", "long"], ["size"]),
     ],
 )
 def test_markers_choose_the_tier(run, pytester, options, passed, large):
     pytester.makepyfile(test_one=SAMPLE, test_two=SLOW_SAMPLE)
     assert [names(reports) for reports in run(*options).listoutcomes()] == [passed, large, []]
+
+
+def test_each_file_is_in_exactly_one_shard(run, pytester):
+    pytester.makepyfile(**{f"test_{name}": f"def test_{name}(): pass" for name in "abcdefgh"})
+    shards = [names(run(f"--shard={number}/3").listoutcomes()[0]) for number in (1, 2, 3)]
+    assert all(shards)
+    assert sorted(name for shard in shards for name in shard) == list("abcdefgh")
 
 
 @pytest.mark.parametrize(("number", "kept"), [(1, "4"), (2, "04"), (3, "024"), (5, "01234"), (9, "01234")])
@@ -99,7 +104,7 @@ def test_make_test_covers_each_promise_and_each_release():
     for row in rows:
         assert any(has_quick_tests(ROOT / "tests" / name) for name in re.findall(r"`(\S+\.py)`", row)), row
     for name in ("test_release_1.py", "test_later_releases.py"):
-        assert not re.search(r"mark\.(slow|soak|sampled)", (ROOT / "tests/legacy" / name).read_text())
+        assert not re.search(r"mark\.(slow|release_check|sampled)", (ROOT / "tests/legacy" / name).read_text())
 
 
 def test_no_module_imports_a_test_module():
