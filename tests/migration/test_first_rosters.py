@@ -5,6 +5,10 @@ from contextlib import closing
 import pytest
 
 from keyquorum_core.operators.roster import RELEASE
+from tests.support.ceremonies import certificate_of
+from tests.support.custodian import new_roster
+from tests.support.fuses import Death, Fuse, MortalKeystore, burning, restart
+from tests.support.logs.continuations import shown
 from tests.support.logs.roster_decisions import CORRUPT
 from tests.support.migration.committees import migrated, older_committee
 from tests.support.scenes.transitions import (
@@ -76,3 +80,35 @@ def test_a_newcomer_that_has_the_roster_from_before_the_upgrade_still_needs_the_
         assert "se-1" not in serving(committee)
         vouch(committee, keys=["w1"])
         assert "se-1" in serving(committee)
+
+
+def test_the_import_survives_a_kill_at_any_write_of_a_custodians_first_start(tmp_path):
+    def migrate_with(fuse):
+        with closing(older_committee("three", tmp_path / f"{fuse.when}-{fuse.number}")) as committee:
+            committee.keystore, keystore = MortalKeystore, committee.directory("ch-1") / "keystore.db"
+            new_roster(committee, oldest_release=RELEASE)
+            committee.ledger.enter(committee.roster_envelope)
+            burning[keystore] = fuse
+            try:
+                start_and_import(committee)
+            except Death:
+                if "ch-1" in committee.nodes:
+                    restart(committee, "ch-1")
+                start_and_import(committee)
+            finally:
+                burning.pop(keystore, None)
+            assert serving(committee) == set(committee.ids)
+            assert shown(committee, certificate_of(committee, "key-1", 1)[1]) == "active"
+
+    def start_and_import(committee):
+        for name in committee.ids:
+            committee.open(name, shown=False)
+        for _ in range(2):
+            vouch(committee)
+            enter_offers(committee, *committee.ids)
+        vouch(committee)
+
+    migrate_with(counting := Fuse())
+    assert counting.writes > 2
+    for number in range(1, counting.writes + 1):
+        migrate_with(Fuse(number, "after"))

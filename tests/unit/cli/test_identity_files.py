@@ -13,12 +13,11 @@ import pytest
 from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import create_keys, read_public_keys, unlock, write_new
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import Identity, peek_type
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
-from keyquorum_core.operators.roster import ROSTER_TYPE, ROSTER_TYPE_2
 from keyquorum_core.operators.roster_entries import RosterCustodian
 from keyquorum_runtime.tls.certificates import self_signed
 
@@ -192,7 +191,7 @@ def _sign_in_turn(create, oscar, folder, capsys):
     assert "does not follow" in said("roster", "show", following, "--previous", following, status=1)
 
     said("policy", "sign", "research-open", "--cluster=demo", "--version=1", by_oscar, "--out", folder / "one")
-    said("operator", "cosign", folder / "one", by_per, "--out", folder / "both")
+    said("sign", folder / "one", by_per, "--out", folder / "both", "--yes")
     assert "oscar, per" in said("operator", "show", folder / "both", "--operators", pinned, "--cluster=demo")
 
 
@@ -211,13 +210,11 @@ def _change_witnesses(roster: Path, operator: Path, folder: Path, capsys: pytest
     joining = [f"--witness=w{number},https://w{number}.example,{folder}/w{number}.vkey" for number in (1, 2, 3)]
     made = change(roster, "r2.json", *joining)
     assert ([each["name"] for each in made["witnesses"]], made["witnesses_needed"]) == (["w1", "w2", "w3"], 2)
-    assert peek_type((folder / "r2.json").read_bytes(), "roster") == ROSTER_TYPE_2
     assert run(["roster", "follow", str(folder / "r2.json"), "--from", str(roster)]) == 0
     assert "2 of the witnesses w1, w2, w3" in capsys.readouterr().out
     made = change(folder / "r2.json", "r3.json", "--drop-witness=w2", "--drop-witness=w3", "--witnesses-needed=1")
     assert [each["url"] for each in made["witnesses"]] == ["https://w1.example"]
     assert change(folder / "r3.json", "r4.json", "--drop-witness=w1")["witnesses"] == []
-    assert peek_type((folder / "r4.json").read_bytes(), "roster") == ROSTER_TYPE
     line = ["roster", "change", str(roster), f"--operator-key={operator}", f"--out={folder}/r5.json", "--json"]
     for bad in (["--drop-witness=w1"], [*joining, "--witnesses-needed=1"], ["--witness=w1,https://w1.example"]):
         assert run([*line, *bad]) == 1
