@@ -159,8 +159,10 @@ def sign_policies(site, custodians):
     for names, places in ((custodians, list(map(site.layout.custodian, custodians))), ((), [site.layout.coordinator])):
         present, made = places[0] / "bulletins/policy.json", site.new_path()
         version = 1 + peek_bulletin(present.read_bytes()).version
-        seats = [word for name in names for word in ("--custodian", name)]
-        site.client("policy", "sign", compiled, *roster, "--version", version, *seats, *site.signed, "--out", made)
+        custodian_options = [word for name in names for word in ("--custodian", name)]
+        site.client(
+            "policy", "sign", compiled, *roster, "--version", version, *custodian_options, *site.signed, "--out", made
+        )
         for place in places:
             Path(shutil.copy(made, site.new_path())).replace(place / "bulletins/policy.json")
 

@@ -189,7 +189,7 @@ class Aging:
         pin = self.new_path()
         pin.touch(0o600)
         pin.write_text(PIN)
-        self.custodian(name, "reseal", "--to", "pkcs11-seeds", "--token", label, "--pin-file", pin)
+        self.custodian(name, "change-lock", "--to", "pkcs11-seeds", "--token", label, "--pin-file", pin)
         environment = self.cluster.custodians[name].environment
         environment |= {"KEYQUORUM_PASSPHRASE": PIN, "SOFTHSM2_CONF": os.environ["SOFTHSM2_CONF"]}
 

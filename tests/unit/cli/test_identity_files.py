@@ -192,7 +192,7 @@ def _sign_in_turn(create, oscar, folder, capsys):
 
     said("policy", "sign", "research-open", "--cluster=demo", "--version=1", by_oscar, "--out", folder / "one")
     said("sign", folder / "one", by_per, "--out", folder / "both", "--yes")
-    assert "oscar, per" in said("operator", "show", folder / "both", "--operators", pinned, "--cluster=demo")
+    assert "oscar, per" in said("bulletin", "show", folder / "both", "--operators", pinned, "--cluster=demo")
 
 
 def _change_witnesses(roster: Path, operator: Path, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
