@@ -52,8 +52,6 @@ from keyquorum_core.attestation.tpm2 import verify as tpm2
 from keyquorum_core.attestation.tpm2.structures import parse_signature
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_custodian.release.appraisals import Appraisals
-from keyquorum_custodian.release.tpm_counters import Tpms
 from tests.support import vendor
 from tests.support.bed.committee import found_committee
 from tests.support.machines import soft_tpm
@@ -335,8 +333,7 @@ def _kept() -> dict[str, object]:
             node = committee.open("ch-1")
             document = committee.evidence(RecipientKey.generate(), Identity.generate())
             digest, now = hashlib.sha256(document).digest(), int(time.time())
-            appraisals = Appraisals(node.sources, "ch-1", node.windows, node.keystore, Tpms(node.keystore))
-            ask = partial(appraisals.appraise, document, digest, ("sev-snp",), now)
+            ask = partial(node.appraisals.appraise, document, digest, ("sev-snp",), now)
             ask()
             kept = statistics.median(_seconds(ask, None) for _ in range(ROUNDS)) * 1e6
         finally:

@@ -5,8 +5,6 @@ import io
 import json
 from functools import cache
 
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
-
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.jobs.folders.attachments import packages
 from keyquorum.jobs.folders.attachments.pins import parse_pins
@@ -75,7 +73,6 @@ DATA_SETS = (
         lambda: [b'--no-index\na.b[c]==1.0 ; python_version >= "3" \\\n --hash=sha256:' + b"0" * 64 + b" # via d\n"],
     ),
     Target("grant-payload", Grant.parse, lambda: _payloads("grant")),
-    Target("grant-revocation", GrantRevocation.peek, lambda: _seeds("revocation")),
 )
 
 

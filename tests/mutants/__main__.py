@@ -53,7 +53,6 @@ TARGETS = (
     "keyquorum_coordinator.api.requests.jobs",
     "keyquorum_coordinator.api.requests.workers",
     "keyquorum_coordinator.api.acting",
-    "keyquorum_coordinator.legacy.api",
 )
 # Switches work only in the test's own process. The other folders test clusters of processes.
 _FOLDERS = ("tests/unit", "tests/adversarial", "tests/integration", "tests/legacy")

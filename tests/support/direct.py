@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from keyquorum_coordinator.legacy.protocol import protocol_of
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.admin.ceremonies.driver import CeremonyProgress
@@ -19,7 +18,7 @@ from tests.support.custodian import Committee
 from tests.support.fuses import Fuse
 from tests.support.samples.databases import engine_of
 
-__all__ = ["DirectFanout", "DirectLink", "MortalDatabase", "ceremonies_of", "end_of", "open_database"]
+__all__ = ["DirectFanout", "DirectLink", "MortalDatabase", "end_of", "open_database"]
 
 
 class _Calls:
@@ -78,11 +77,6 @@ class MortalDatabase(Database):
 
 def open_database(path: Path) -> MortalDatabase:
     return MortalDatabase(engine_of(path))
-
-
-def ceremonies_of(database, fanout, **more):
-    """The ceremony engine for this fanout's roster, without a ledger."""
-    return protocol_of(fanout.roster).ceremonies(database, fanout, changes=None, **more)
 
 
 async def end_of(ceremonies: CeremonyManager, plan: bytes) -> CeremonyProgress:

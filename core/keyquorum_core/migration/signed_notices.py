@@ -1,32 +1,13 @@
-"""How a data notice travels in release 0.2: the owner signs it alone, and each custodian signs a receipt."""
+"""Data notices from before the migration, which their owners signed alone and sent to each custodian."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import ClassVar, Final
+from typing import Final
 
-from keyquorum_core.crypto.signed_record import SignedRecord
-from keyquorum_core.encoding.record_fields import (
-    CustodianId,
-    JsonRecord,
-    Sha256,
-)
 from keyquorum_core.operators.roster import Roster
 
 NOTICE_TYPE: Final = "application/vnd.keyquorum.data-notice.v1+json"
-NOTICE_RECEIPT_TYPE: Final = "application/vnd.keyquorum.data-notice-receipt.v1+json"
-
-
-@dataclass(frozen=True, slots=True)
-class NoticeReceipt(JsonRecord, SignedRecord):
-    """``custodian`` has stored the notice with this digest."""
-
-    NAME: ClassVar[str] = "data notice receipt"
-    PAYLOAD_TYPES: ClassVar[tuple[str, ...]] = (NOTICE_RECEIPT_TYPE,)
-
-    notice_sha256: Sha256
-    custodian: CustodianId
 
 
 def lost_keepers(present: Roster, made_under: str, earlier: Callable[[str], Roster | None]) -> list[str]:
@@ -34,7 +15,7 @@ def lost_keepers(present: Roster, made_under: str, earlier: Callable[[str], Rost
 
     The notices are in no ledger and no backup, and after the upgrade no one can send them again. ``made_under`` is the
     digest of the epoch's roster, and ``earlier`` finds a roster by its digest."""
-    first = earlier(made_under) if present.cluster_id else None
+    first = earlier(made_under)
     if first is None or first.cluster_id:
         return []
     keepers, roster = list(first.custodians), earlier(present.previous)

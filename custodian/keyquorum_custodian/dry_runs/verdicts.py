@@ -186,7 +186,6 @@ class VerdictCache:
             tuple((each.what, each.at) for each in waiting_roster_expiries(node)),
             tuple(owners),
             node.quarantine.subjects,
-            node.revoked_grants.count(),
             sum(each.at <= now for each in ends(node)),
             sum(0 < verdict.until <= now for _, verdict in self._general),
             now // 60 if timed else 0,

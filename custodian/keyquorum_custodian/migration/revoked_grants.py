@@ -1,7 +1,7 @@
-"""The grants and services that owners have revoked here in the way of release 0.2 (docs/spec/grant.md).
+"""The grants and services that owners revoked here before the migration (docs/spec/grant.md).
 
 A custodian that is new or restored may have missed such revocations, and the coordinator could hide them. So its list
-covers only grants that are younger than the list. Once the ledger decides, the custodian offers its list as a change
+covers only grants that are younger than the list. After the migration, the custodian offers its list as a change
 (:mod:`keyquorum_core.migration.revocation_lists`).
 """
 
@@ -16,7 +16,6 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.migration.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked, revoked_at
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.times import moment
-from keyquorum_custodian.decide.owners.control import NameControl
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import LedgerChanges
@@ -28,9 +27,8 @@ _FIND: Final = "SELECT stored_at FROM revoked_grants WHERE owner = ? AND grant_i
 class RevokedGrants:
     """The list in the keystore. It begins at ``now`` if there is none yet."""
 
-    def __init__(self, keystore: Keystore, control: NameControl, now: int) -> None:
+    def __init__(self, keystore: Keystore, now: int) -> None:
         self._keystore = keystore
-        self._control = control
         if not keystore.select(_FIND, "", ""):
             with keystore.transaction():
                 keystore.change(_ADD, "", "", now)
@@ -68,10 +66,6 @@ class RevokedGrants:
             roster.cluster, KIND, 1, now, now + 1, write_members(body), cluster_id=changes.cluster_id, replaces=replaces
         )
         return [sign_bulletin(change, [identity])]
-
-    def count(self) -> int:
-        """It grows with each revocation."""
-        return number(self._keystore.select("SELECT count(*) FROM revoked_grants")[0][0])
 
     def has(self, owner: str, grant_id: str) -> bool:
         return bool(self._keystore.select(_FIND, owner, grant_id))

@@ -7,8 +7,6 @@ import io
 import json
 from dataclasses import replace
 
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
-
 from keyquorum_core.crypto.signing import peek_payload, sign
 from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest, encrypt_blocks
 from keyquorum_core.datasets.grant import Grant
@@ -58,7 +56,7 @@ def main() -> None:
 
     listing = encode_listing([ListedFile("aa/b", 3, executable=True), ListedFile("cc/d", 0, same_as="aa/b")])
     grant = Grant(header.digest, "bob", NOW, NOW + 60, "00" * 16, "ab" * 32, ("eu",), {"mean.json": 100})
-    granted, revocation = grant.sign(alice), GrantRevocation("demo", "alice", grant.id)
+    granted = grant.sign(alice)
     cases = {
         "key": [
             ("valid", key.encoded, ""),
@@ -111,11 +109,6 @@ def main() -> None:
             ("signed by the grantee", grant.sign(bob), "SIGNATURE"),
             ("without its limits", edited(granted, payload=b64(replace(grant, outputs={}).payload())), "SIGNATURE"),
             ("for other data", replace(grant, data_sha256="00" * 32).sign(alice), "GRANT"),
-        ],
-        "revocation": [
-            ("valid", revocation.sign(alice), ""),
-            ("signed by another owner", revocation.sign(bob), "SIGNATURE"),
-            ("a receipt instead", revocation.receipt(alice), "MALFORMED"),
         ],
     }
     write(

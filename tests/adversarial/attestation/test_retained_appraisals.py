@@ -10,6 +10,7 @@ import pytest
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.release.appraisals import Appraisals
+from keyquorum_custodian.trust.collateral import KeptCollateral
 from tests.support import vendor
 from tests.support.fakes.views import for_workers
 from tests.support.vendors import azure, clouds, composite, intel_vendor
@@ -26,7 +27,8 @@ def appraiser(item, accepted, *waiting, collateral=None):
     references = [vendor.read_reference(each) for each in (accepted, *waiting)]
     sources = for_workers(references, vendor.read_inventory(composite.inventory_body()))
     windows, keystore = Mock(current_nonces=lambda: {NONCE.window: NONCE.nonce}), Mock(appraisal=lambda *_: None)
-    appraisals = Appraisals(sources, "ch-1", windows, keystore, Mock(), (), collateral)
+    collateral = collateral or Mock(spec=KeptCollateral, bundle=None, digest=b"")
+    appraisals = Appraisals(sources, "ch-1", windows, keystore, Mock(), (), collateral, str)
     shown = EvidenceDocument((NONCE,), BINDING.hpke_key, BINDING.signing_key, (item,)).to_bytes()
     return lambda now: appraisals.appraise(shown, hashlib.sha256(shown).digest(), [item.type], now)
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.data.key_requests import make_request
 from keyquorum.jobs.folders.settings import read_settings
@@ -32,6 +31,7 @@ from tests.support.bed.clock import START
 from tests.support.bed.operator_changes import commit_policy
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.data_sets import FIVE, SECRET, ListingScene, Scene, key_request, offers_of, sealing_key_of
+from tests.support.rights.stored_revocations import store_revocation
 
 
 @pytest.fixture(scope="module")
@@ -182,14 +182,12 @@ def test_no_grant_covers_calls_to_a_running_job(scene):
     refused(Reason.GRANT, asyncio.run, data.parts(SimpleNamespace(job_id="j", manifest=job)))
 
 
-def test_only_the_owner_revokes_and_a_cached_request_is_then_refused(scene):
+def test_a_stored_revocation_counts_only_for_the_grants_owner(scene):
     request = scene.request()
-    revocation = GrantRevocation("demo", "hospital", Grant.peek(request.data[0].grant).id)
-    revoke, alice = scene.node.revoked_grants.add, scene.committee.owner.identity
-    refused(Reason.SIGNATURE, revoke, revocation.sign(alice), START)
-    revoke(replace(revocation, owner="alice").sign(alice), START)
+    grant_id = Grant.peek(request.data[0].grant).id
+    store_revocation(scene.node, "alice", grant_id)
     assert scene.node.gate.release(request)
-    revoke(revocation.sign(scene.hospital.identity), START)
+    store_revocation(scene.node, "hospital", grant_id)
     scene.refuses(request, "REVOKED")
 
 

@@ -128,9 +128,11 @@ async def test_only_an_open_call_outlasts_a_workloads_token(running, team, monke
         "alice",
         "/keyquorum.v1.Jobs/Watch",
     )
-    assert (await Acting(known.name_holders, listed)(*call, is_open=True)).delegation == ci
+    assert (
+        await Acting(known.name_holders, listed, running.server.catching_up.admit)(*call, is_open=True)
+    ).delegation == ci
     with pytest.raises(RefusedError, match="token has expired"):
-        await Acting(known.name_holders, listed)(*call)
+        await Acting(known.name_holders, listed, running.server.catching_up.admit)(*call)
 
 
 async def test_a_watch_can_be_repeated_if_no_quorum_confirms_its_delegation(running, owner, alice, team, monkeypatch):

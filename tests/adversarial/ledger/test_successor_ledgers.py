@@ -107,7 +107,7 @@ def test_a_new_log_that_cannot_be_compared_with_the_old_one_is_refused(committee
     continue_log(committee, last(old), old.contents)
     node = committee.nodes["ch-1"]
     if lie == "no first leaf":
-        ceremonies.refused(Reason.LEDGER_UNWITNESSED, node.decisions.require)
+        ceremonies.refused(Reason.LEDGER_UNWITNESSED, node.commits.require)
         return
     if lie == "no old checkpoint":
         monkeypatch.setattr(LedgerStore, "newest", lambda *_: None)

@@ -59,8 +59,8 @@ async def test_a_revoked_rank_ends_the_attempt_although_it_renews_no_lease(runni
     caller, own, keys = ranks[1]
     if how == "says it is done":
         await caller.workers.Complete(pb.CompleteRequest(job_id=job, seat=own.seat, statement=keys.statement(job)))
-    state = await accept(running.caller("operator", "ops"), signed(running, 1, entry("worker", recipient(keys))))
-    assert list(state.jobs) == [job]
+    stopped = await accept(running, signed(running, 1, entry("worker", recipient(keys))))
+    assert stopped == [job]
     assert (await refusal(caller.workers.Meet(pb.MeetRequest(job_id=job, seat=own.seat)))).reason is Reason.ROLE
     assert not await proceeds(*ranks[0][:2])
 
@@ -134,7 +134,7 @@ async def test_an_offer_ends_with_the_quarantine_of_its_worker(running, monkeypa
 async def test_a_name_gets_one_quarantine_for_all_of_its_revoked_ranks(running):
     job, ranks = await released(running, ["w"] * 3)
     revoked = [entry("worker", recipient(keys)) for _, _, keys in ranks]
-    assert list((await accept(running.caller("operator", "ops"), signed(running, 1, *revoked))).jobs) == [job]
+    assert await accept(running, signed(running, 1, *revoked)) == [job]
     assert len(await running.server.database.read(entries)) == 1
 
 

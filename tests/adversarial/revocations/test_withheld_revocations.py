@@ -11,14 +11,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-import grpc.aio
 import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import sign_bulletin
-from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
-from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
+from keyquorum_runtime.rpc.errors import from_status
 from tests.support.bed.committee import found_committee
 from tests.support.custodian import (
     Committee,
@@ -77,14 +75,6 @@ class Coordinator:
         self.committee = committee
         self.process = process
 
-    async def relay(self, envelope: bytes) -> tuple[int, str]:
-        async with self.committee.channel(NAME, self.process.address) as channel:
-            try:
-                answer = await rpc.CustodianStub(channel).Revoke(pb.RevokeRequest(document=envelope), timeout=10)
-            except grpc.aio.AioRpcError as error:
-                raise from_rpc_error(error, NAME) from None
-            return answer.version, answer.digest
-
     async def release(self) -> KeyquorumError | None:
         """Ask for the owner's share, and return the reason of the refusal."""
         async with self.committee.channel(NAME, self.process.address) as channel:
@@ -93,12 +83,6 @@ class Coordinator:
             await call.done_writing()
             (answer,) = [each async for each in call]
         return None if answer.HasField("share") else from_status(answer.refusal)
-
-
-async def refused(coordinator: Coordinator, envelope: bytes) -> Reason:
-    with pytest.raises(KeyquorumError) as caught:
-        await coordinator.relay(envelope)
-    return caught.value.reason
 
 
 async def test_a_coordinator_that_withholds_a_list_cannot_keep_it_from_an_admin(
@@ -112,8 +96,6 @@ async def test_a_coordinator_that_withholds_a_list_cannot_keep_it_from_an_admin(
     error = await coordinator.release()
     assert error is not None
     assert (error.reason, error.details["check"]) == (Reason.REVOKED, "revocation")
-    # Only the ledger brings a list. A relayed one could be a lift that the ledger has rejected.
-    assert await refused(coordinator, document(committee, 3)) is Reason.ROSTER
 
 
 async def test_killed_after_accepting_it_still_refuses_and_one_that_is_down_takes_it_at_its_start(

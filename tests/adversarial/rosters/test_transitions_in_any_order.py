@@ -113,7 +113,7 @@ def test_five_keep_rights_through_transitions_in_any_order(five, order):
                     approve(node, "lost-custodian")
         five.passes(1)
         enter(c, *offers(c))
-        assert serving(c) == set(c.ids), str((vouch(c), five.node.reader.transitions.warnings()))
+        assert serving(c) == set(c.ids), str((vouch(c), five.node.commits.warnings()))
         assert (five.uses(ended), run()) == (Reason.REVOKED, Reason.GRANT)
     assert five.asks(five.hospital) == Reason.SIGNATURE
     assert (five.asks(five.heir, five.header), five.asks(five.heir, five.recoverable)) == (Reason.POLICY, "ok")

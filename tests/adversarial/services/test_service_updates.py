@@ -5,7 +5,6 @@ from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.cluster.changes import ClusterChanges
 from keyquorum.services.ledger_changes import ServiceListing
@@ -21,6 +20,7 @@ from tests.support.bed.cluster import connect, fails, running_cluster
 from tests.support.keys.epochs import committee, five
 from tests.support.keys.held_requests import delay
 from tests.support.logs.revocations import Coordinator, revoke
+from tests.support.rights.owners_changes import lying_list
 from tests.support.rights.services import TERMS, folder, owners
 from tests.support.scenes.changes import ask, enter, owners_change
 from tests.support.scenes.transitions import approve, continue_log, knowing_decided, vouch, withhold_decisions
@@ -34,6 +34,12 @@ def show_only(monkeypatch, subject):
     about = {"name": "model", "key_id": "key-1", "epoch": 1, "not_after": int(time.time()) + 9999, "state": "active"}
     record = ServiceRecord(id="a" * 26, manifest_sha256=subject.hex(), replicas=None, running=(), problem="", **about)
     monkeypatch.setattr(ServiceMethods, "_stored", AsyncMock(return_value=[record]))
+
+
+async def import_revocation(owners, right_id):
+    """Each custodian enters a list with a revocation that it has stored before the migration."""
+    for name in owners.committee.ids:
+        await owners.enter(lying_list(owners.committee, name, f"alice/{right_id}"))
 
 
 async def withdraw(owners, keys, **ending):
@@ -61,10 +67,7 @@ async def test_a_recovery_lets_no_update_follow_what_another_identity_has_revoke
 
 async def test_no_update_follows_what_was_revoked_as_in_release_2(owners, folder, monkeypatch):
     service = await owners.service(owners.alice)
-    revocation = GrantRevocation("demo", "alice", revocation_id(service[1])).sign(owners.alice.identity)
-    for node in owners.committee.nodes.values():
-        node.revoked_grants.add(revocation, int(time.time()))
-    await owners.enter()
+    await import_revocation(owners, revocation_id(service[1]))
     assert not owners.gate_serves(service)
     show_only(monkeypatch, service[1])
     async with connect(owners.scene) as client:
@@ -75,10 +78,7 @@ async def test_a_revocation_of_the_newest_version_as_in_release_2_brings_back_no
     async with connect(owners.scene) as client:
         await client.service_create(folder, key="key-1", until="9h")
         newest = revocation_id(bytes.fromhex((await client.service_create(folder, **TERMS)).manifest_sha256))
-        revocation = GrantRevocation("demo", "alice", newest).sign(owners.alice.identity)
-        for node in owners.committee.nodes.values():
-            node.revoked_grants.add(revocation, int(time.time()))
-        await owners.enter()
+        await import_revocation(owners, newest)
         await fails(Reason.MALFORMED, client.service_update(folder))
 
 

@@ -3,6 +3,7 @@
 import hashlib
 import secrets
 from contextlib import closing, suppress
+from dataclasses import replace
 
 import pytest
 
@@ -11,7 +12,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.entries.types import Run
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_custodian.ledger.reader import EntryReader
+from keyquorum_core.ledger.log_keys import LogSigner
+from keyquorum_custodian.ledger.reader import EntryReader, open_changes
 from tests.support.bed.clock import START
 from tests.support.ceremonies import refused
 from tests.support.custodian import THREE
@@ -117,14 +119,14 @@ def test_a_restart_forgets_neither_a_run_nor_its_decision(scene):
 
 
 def test_a_new_ledger_does_not_begin_the_count_again(scene):
-    class NewLog:
-        log = "another log"
-
     signed = limited(scene, 1)
     enter(scene, ask(scene, signed))
     grant = Grant.peek(signed)
+    node = scene.node
+    changes = open_changes(node.keystore, replace(node.roster, log_key=LogSigner.generate("demo/next").keys), START + 1)
+    reader = EntryReader(node.keystore, node.witness, changes, node.commits, lambda: START + 1)
     with pytest.raises(KeyquorumError, match="older than this ledger"):
-        EntryReader(scene.node.keystore, NewLog(), "", lambda: START + 1).runs.require_left(grant, "a" * 26, "0" * 64)
+        reader.runs.require_left(grant, "a" * 26, "0" * 64)
 
 
 def test_a_grant_that_is_dated_ahead_has_its_run_in_only_one_ledger(tmp_path):

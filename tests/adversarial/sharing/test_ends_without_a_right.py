@@ -3,7 +3,6 @@
 import time
 
 import pytest
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.data.storage_methods import Store
 from keyquorum.services.methods import _pack, _read
@@ -63,15 +62,6 @@ async def test_a_retired_key_withdraws_no_service_while_no_quorum_answers(scene,
         await leave_and_lose_the_quorum(scene, monkeypatch)
         withdrawal = Withdrawal(owner="alice", identity=alice.identity.public, service="model")
         await fails(Reason.UNKNOWN_OWNER, enter(scene, client, alice, withdrawal))
-    assert await bundle_of(scene, service)
-
-
-async def test_the_revocation_of_another_id_ends_no_service(scene, folder):
-    async with connect(scene) as client:
-        service = await client.service_create(folder, **TERMS)
-        request, connection = pb.RevokeServiceRequest(service_id=service.id), client._session.connection("owner")
-        request.signed.revocation = GrantRevocation("demo", "alice", "a" * 32).sign(scene.committee.owner.identity)
-        await fails(Reason.DIGEST, connection.unary(ServicesStub(connection.channel).Revoke, request))
     assert await bundle_of(scene, service)
 
 

@@ -107,7 +107,7 @@ def test_an_owner_cannot_keep_its_grants_through_a_revocation_by_naming_an_unwit
     enter(committee, content, acceptance(committee, replace(scene.hospital, name="bob"), content))
     scene.passes(PERIOD)
     for node in committee.nodes.values():  # the ledger's rule holds without the custodians' own checks
-        node.waiting.to_end.clear()
+        node.vouching.check_end = lambda change: None
     offers = scene.offers()
     enter(committee, *offers)
     assert (len(offers), scene.uses(grant)) == (3, "ok")

@@ -8,10 +8,9 @@ import dataclasses
 import io
 import os
 import re
-from unittest.mock import AsyncMock, patch
+from unittest.mock import patch
 
 import pytest
-from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from sqlalchemy import delete, func, select
 
 from keyquorum.addons.console.followed_jobs import FollowedJobs
@@ -23,7 +22,6 @@ from keyquorum.cluster.keys import record
 from keyquorum.cluster.profile import load_profile
 from keyquorum.jobs.packed.committee import fetch_committee, open_committee
 from keyquorum_coordinator.admin.ceremonies.driver import CeremonyDriver, StepAnswers
-from keyquorum_coordinator.custodians.connection import CustodianLink
 from keyquorum_coordinator.data.sealing_tables import EndorsementRow
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_core.ceremony.certified import peek_certificate
@@ -39,7 +37,6 @@ from keyquorum_core.operators.enrolment import EnrolmentCard, make_card
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Key, ListKeysResponse
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.bed.cluster import (
@@ -387,23 +384,12 @@ async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scen
         assert await fetch_committee(client._session.connection("owner"), client.profile, job) is None
 
 
-async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene, monkeypatch):
-    huge, server = bytes(MAX_MESSAGE - 16), scene.running.server
-
-    def stub(link, honest=CustodianLink.stub.fget):
-        found = honest(link)
-        receipt = huge if link.id == "no-1" else b"receipt"
-        found.RevokeGrant = AsyncMock(return_value=pb.GrantReceipt(receipt=receipt))
-        return found
-
-    monkeypatch.setattr(CustodianLink, "stub", property(stub))
-    told = await tell_custodians(server.fanout, server.changes, pb.RevokeGrantRequest())
-    outcome = [sorted(told.receipts), sorted(told.problems)]  # a failed assertion must not print the answer
+async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene):
+    huge = bytes(MAX_MESSAGE - 16)
     scene.wire.rewrite("LedgerCopies/State", lambda answer: setattr(answer, "statement", huge), at="no-1")
     async with connect(scene) as client:
         found = (await client._session.changes("owner").about_owner("alice")).statements.fingerprint_of("alice")
     assert found == scene.committee.owner.identity.public.fingerprint
-    assert outcome == [["ch-1", "is-1"], ["no-1"]]
 
 
 async def test_one_custodian_neither_hides_a_certificate_nor_fills_the_database(scene):

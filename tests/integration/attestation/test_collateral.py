@@ -235,7 +235,7 @@ def test_nor_behind_an_exception_that_waiting_reference_values_have_ended(scene)
     references = [read_reference(body)]
     windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
     kept = Mock(bundle=scene.bundle(CUSTODIANS), digest=bytes(32))
-    appraisals = Appraisals(for_workers(references, inventory), "ch-1", windows, keystore, Mock(), (), kept)
+    appraisals = Appraisals(for_workers(references, inventory), "ch-1", windows, keystore, Mock(), (), kept, str)
     appraisals.appraise(old, b"", ["tdx"], int(scene.now))
     references.append(scene.reference)
     with pytest.raises(KeyquorumError) as caught:

@@ -167,7 +167,7 @@ class Release:
         """Return one custodian's appraisal of the evidence."""
         node = self.committee.nodes["ch-1"]
         tpms = Tpms(node.keystore)
-        appraisals = Appraisals(node.sources, "ch-1", node.windows, node.keystore, tpms)
+        appraisals = Appraisals(node.sources, "ch-1", node.windows, node.keystore, tpms, (), node.collateral, str)
         digest = hashlib.sha256(evidence).digest()
         return appraisals.appraise(evidence, digest, self.types, int(self.committee.clock()))
 

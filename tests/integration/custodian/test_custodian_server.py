@@ -584,16 +584,18 @@ def test_quarantine_is_listed_and_lifted_by_the_operator(tmp_path: Path) -> None
     assert listed.returncode == 1
     assert (tmp_path / "kept" / "2-evidence.json").read_bytes() == b"evidence 2"
     lifted = command(
-        "quarantine", "lift", "1", "--why", "the image is listed now", *offline, KEYQUORUM_PASSPHRASE=PASSPHRASE
+        "quarantine", "lift", "1", "--reason", "the image is listed now", *offline, KEYQUORUM_PASSPHRASE=PASSPHRASE
     )
     assert lifted.returncode == 0
     running = start_custodian_process(committee.directory(NAME))
     try:
         assert json.loads(command("status", "--dir", folder, "--json").stdout)["quarantined"] == 1
         assert "worker:" + "22" * 32 in command("quarantine", "list", "--dir", folder).stdout
-        again = command("quarantine", "lift", "1", "--why", "again", "--dir", folder, "--json")
+        again = command("quarantine", "lift", "1", "--reason", "again", "--dir", folder, "--json")
         assert (again.returncode, json.loads(again.stdout)["error"]["reason"]) == (1, "NOT_FOUND")
-        assert command("quarantine", "lift", "2", "--why", "the machine was replaced", "--dir", folder).returncode == 0
+        assert (
+            command("quarantine", "lift", "2", "--reason", "the machine was replaced", "--dir", folder).returncode == 0
+        )
         told = json.loads(command("quarantine", "list", "--dir", folder, "--json").stdout)["entries"]
         assert [each["why"] for each in told] == ["the image is listed now", "the machine was replaced"]
         assert command("quarantine", "list", "--dir", folder).returncode == 0

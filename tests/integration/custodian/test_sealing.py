@@ -89,7 +89,7 @@ async def refusals(committee: Committee, process: CustodianProcess) -> set[Reaso
         vouching = restoration_rpc.RestorationStub(channel)
         calls: list[Any] = [
             custodian.GetWindow(pb.GetWindowRequest(), timeout=10),
-            custodian.Revoke(pb.RevokeRequest(), timeout=10),
+            custodian.Endorse(pb.EndorseRequest(), timeout=10),
             ceremonies.Propose(pb.ProposeRequest(), timeout=10),
             ceremonies.Give(pb.GiveRequest(), timeout=10),
             ceremonies.Erase(pb.EraseRequest(), timeout=10),
@@ -219,7 +219,7 @@ def test_a_passphrase_custodian_starts_sealed_and_forgets_when_sealed(committee:
     }
     store.close()
     process = start_custodian_process(
-        committee.directory(name), "wrong", arguments=["--sealed"], popen=subprocess.Popen
+        committee.directory(name), "wrong", arguments=["--locked"], popen=subprocess.Popen
     )
     try:
         wrong = officer(committee, name=name, KEYQUORUM_PASSPHRASE="wrong")
@@ -253,7 +253,7 @@ async def test_a_process_with_its_seeds_in_a_token_is_unsealed_by_the_pin_and_se
     done = command("reseal", "--dir", str(folder), *arguments, "--json", KEYQUORUM_PASSPHRASE=PASSPHRASE)
     assert json.loads(done.stdout)["scheme"] == "pkcs11-seeds"
     peer = committee.open("is-1")
-    process = start_custodian_process(folder, "", arguments=["--sealed"])
+    process = start_custodian_process(folder, "", arguments=["--locked"])
     try:
         wrong = officer(committee, name=name, KEYQUORUM_PASSPHRASE="not-the-pin")["error"]
         assert (wrong["reason"], wrong["details"]["failed_attempts"]) == ("PASSPHRASE", "1")
@@ -289,7 +289,7 @@ def test_init_seals_by_the_scheme_it_is_told_from_the_start(scheme: str, tmp_pat
         arguments = ["--module", MODULE, "--token", a_token().label, "--pin-file", str(pin)]
     done = command(
         "init", "--dir", str(folder), "--id", "ch-9", "--jurisdiction", "CH", "--cluster", "demo",
-        "--listen", "127.0.0.1:0", "--sealing", scheme, *arguments, "--json",
+        "--listen", "127.0.0.1:0", "--lock", scheme, *arguments, "--json",
     )  # fmt: skip
     assert done.returncode == 0, done.stderr + done.stdout
     secret = [word_line(path) for path in sorted(out.iterdir())] if scheme == "slip39" else PIN

@@ -11,14 +11,12 @@ import time
 from contextlib import closing
 from functools import partial
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
 from urllib.parse import urlsplit
 
 import grpc.aio
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from keyquorum.legacy.changes import NoChanges
 from obstore.store import AzureStore, GCSStore
 
 from keyquorum.data.store import Store
@@ -39,6 +37,8 @@ from keyquorum_runtime.blocks.transfer import BlockTransfer
 from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.retry import Backoff
+from tests.support.bed.committee import found_committee
+from tests.support.bed.scripted_client import ScriptedSession
 from tests.support.jobs.deletions import data_set_deletion
 from tests.support.outside import s3
 from tests.support.rights.uploads import ALICE, BLOCKS, DIGESTS, header_of
@@ -229,14 +229,13 @@ async def test_what_the_coordinator_refuses(running, alice, worker, owner):
 @pytest.mark.parametrize(
     ("lie", "expected"), [({"name": "other"}, "DIGEST"), ({"signer": Identity.generate()}, "UNKNOWN_OWNER")]
 )
-async def test_an_owner_accepts_no_other_data_set_from_the_coordinator(lie, expected):
-    answer = pb.StoredDataSet(header=header_of(**lie).encoded)
-    lying = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer))
-    keys = AsyncMock(return_value=SimpleNamespace(name="alice", identity=ALICE, owner_identity=ALICE.public))
-    profile = Mock(roster=Mock(cluster_id="", custodians=()))
-    session = SimpleNamespace(connection=lambda role: lying, unlocked=keys, inherited=(), profile=profile)
-    session.changes = lambda role: NoChanges(lying, profile)
-    assert await reason(Store(session).get("cohort")) == expected
+async def test_an_owner_accepts_no_other_data_set_from_the_coordinator(tmp_path, lie, expected):
+    committee = found_committee(tmp_path)
+    header = header_of(**{"signer": committee.owner.identity} | lie)
+    with closing(committee):
+        committee.open_all()
+        session = ScriptedSession(committee, {"DataStore/Get": pb.StoredDataSet(header=header.encoded)})
+        assert await reason(Store(session).get("cohort")) == expected
 
 
 @pytest.mark.parametrize("signature", ["sig=", "X-Goog-Signature="])

@@ -173,19 +173,6 @@ async def test_a_lying_custodian_stops_the_ceremony_which_names_it_and_is_cancel
     await drain(operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan_envelope(committee))))
 
 
-async def test_a_custodian_of_the_first_release_is_named_with_what_to_do(
-    running: Running, committee: FakeCommittee, ceremonies: dict[str, FakeCeremonies]
-) -> None:
-    ceremonies["is-1"].old = True
-    operator = running.caller("operator", "root")
-    error = await refusal(drain(operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan_envelope(committee)))))
-    assert error.reason is Reason.UNSUPPORTED
-    assert (error.details["custodian"], error.details["step"]) == ("is-1", "propose")
-    assert "is-1 runs an older release" in error.message
-    assert error.next_step == "Upgrade is-1, then start the ceremony again"
-    assert all(each.calls == ["propose", "cancel"] for each in ceremonies.values())
-
-
 @pytest.mark.parametrize("step", STEPS[:-1])
 async def test_a_refusal_before_the_certificate_cancels_and_names_who_where_and_why(
     running: Running, committee: FakeCommittee, ceremonies: dict[str, FakeCeremonies], step: str

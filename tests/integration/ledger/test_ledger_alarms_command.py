@@ -70,12 +70,12 @@ def test_a_running_custodian_shows_an_alarm_everywhere_until_it_is_cleared(
     assert "LEDGER ALARM" in process.log.read_text()
     assert "keyquorum_custodian_ledger_alarms 1.0" in metrics(process)
 
-    for arguments in (("1", "--why", " "), ("2", "--why", "no such alarm"), ("-- -1", "--why", "x")):
+    for arguments in (("1", "--reason", " "), ("2", "--reason", "no such alarm"), ("-- -1", "--reason", "x")):
         assert command(alarmed, "ledger", "clear", *arguments).returncode in (1, 2)
-    cleared = command(alarmed, "ledger", "clear", "1", "--why", "the log was rebuilt; operators agreed", "--json")
+    cleared = command(alarmed, "ledger", "clear", "1", "--reason", "the log was rebuilt; operators agreed", "--json")
     assert cleared.returncode == 0
     assert json.loads(cleared.stdout)["alarms"][0]["why"] == "the log was rebuilt; operators agreed"
-    assert command(alarmed, "ledger", "clear", "1", "--why", "again").returncode == 1
+    assert command(alarmed, "ledger", "clear", "1", "--reason", "again").returncode == 1
     after = command(alarmed, "ledger", "alarms")
     assert after.returncode == 0
     assert "cleared" in after.stdout
@@ -96,7 +96,7 @@ def test_the_folder_of_a_custodian_that_does_not_run(alarmed: Committee) -> None
     found = command(alarmed, "ledger", "alarms", "--offline", "--json", passphrase=PASSPHRASE)
     assert found.returncode == 1
     assert json.loads(found.stdout)["alarms"][0]["kind"] == "fork"
-    cleared = command(alarmed, "ledger", "clear", "1", "--why", "seen", "--offline", passphrase=PASSPHRASE)
+    cleared = command(alarmed, "ledger", "clear", "1", "--reason", "seen", "--offline", passphrase=PASSPHRASE)
     assert cleared.returncode == 0, cleared.stderr
     assert "cleared" in cleared.stdout
     (alarm,) = alarmed.open(ME, shown=False).witness.alarms()

@@ -69,7 +69,7 @@ def command(committee: Committee, tmp_path: Path, *arguments: str) -> dict[str, 
 def test_to_officers_shares_which_are_handed_out_for_a_good_backup_only(committee: Committee, tmp_path: Path) -> None:
     backup, seeds = wrecked(committee, tmp_path)
     officers = tmp_path / "officers"
-    asked = ("--sealing", "slip39", "--shares", "2/3", "--share-dir", str(officers))
+    asked = ("--lock", "slip39", "--shares", "2/3", "--share-dir", str(officers))
     (tmp_path / "backup").write_bytes(backup[:-1])
     assert command(committee, tmp_path, *asked)["error"]["reason"] == "MALFORMED"
     assert not officers.exists()
@@ -93,7 +93,7 @@ def test_to_a_hardware_module_that_keeps_the_seeds(committee: Committee, tmp_pat
     pin = tmp_path / "pin"
     pin.write_text(PIN + "\n")
     token = a_token()
-    made = command(committee, tmp_path, "--sealing", "pkcs11-seeds", "--token", token.label, "--module", MODULE,
+    made = command(committee, tmp_path, "--lock", "pkcs11-seeds", "--token", token.label, "--module", MODULE,
                    "--pin-file", str(pin))  # fmt: skip
     committee.secrets[ME] = PIN
     enrol(committee, open_card(Path(made["card"]).read_bytes(), cluster=committee.cluster).custodian)

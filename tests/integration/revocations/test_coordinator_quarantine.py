@@ -93,8 +93,8 @@ async def test_a_worker_that_enough_custodians_quarantined_loses_its_jobs_and_ge
     status, found = command(running, "list")
     (entry,) = found["entries"]
     assert (status, entry["worker"], entry["reason"], len(entry["custodians"])) == (1, "w1", "DEBUG_ENABLED", total)
-    assert command(running, "lift", "1", "--why", "the firmware was updated")[0] == 0
-    assert command(running, "lift", "1", "--why", "again")[1]["error"]["reason"] == "NOT_FOUND"
+    assert command(running, "lift", "1", "--reason", "the firmware was updated")[0] == 0
+    assert command(running, "lift", "1", "--reason", "again")[1]["error"]["reason"] == "NOT_FOUND"
     assert (await refusal(claim(w1))).reason is Reason.NOT_FOUND
     assert len(await alarms(running)) == 1
 
@@ -123,10 +123,10 @@ async def test_an_operator_takes_a_worker_out_of_service(running: Running) -> No
     job = await run_job(Owner(), running.caller("owner", "alice"))
     await claim(w1, job)
     assert command(running, "list") == (0, {"entries": []})
-    assert command(running, "quarantine", "w1", "--why", " ")[1]["error"]["reason"] == "MALFORMED"
-    assert command(running, "quarantine", "w_1", "--why", "a typo")[1]["error"]["reason"] == "MALFORMED"
-    assert command(running, "quarantine", "W1 ", "--why", "it is to be moved") == (0, {"worker": "w1"})
-    assert command(running, "quarantine", "w1", "--why", "twice")[1]["error"]["reason"] == "EXISTS"
+    assert command(running, "quarantine", "w1", "--reason", " ")[1]["error"]["reason"] == "MALFORMED"
+    assert command(running, "quarantine", "w_1", "--reason", "a typo")[1]["error"]["reason"] == "MALFORMED"
+    assert command(running, "quarantine", "W1 ", "--reason", "it is to be moved") == (0, {"worker": "w1"})
+    assert command(running, "quarantine", "w1", "--reason", "twice")[1]["error"]["reason"] == "EXISTS"
     assert not await w1.report(job, "running")
     assert (await refusal(claim(w1))).reason is Reason.QUARANTINED
     assert len(await alarms(running)) == 1

@@ -14,9 +14,11 @@ from keyquorum_coordinator.admin.revocations import MAX_RELAYED
 from keyquorum_coordinator.jobs.dispatching.quarantine import entries
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.entries.types import RevocationEntry, parse_ledger_entry
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
+from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from tests.support.fakes.fake_ceremonies import start_committee
 from tests.support.jobs.revocations import accept, entry, signed
 from tests.support.scenes.coordinator import Caller, Owner, Running, Worker, claim, refusal, run_job
@@ -50,15 +52,15 @@ async def test_a_revoked_job_ends_and_its_worker_is_told_to_stop(running: Runnin
     await claim(w1, job)
     assert await w1.report(job, "running")
     document = signed(running, 1, entry("job", job))
-    state = await accept(ops, document)
-    assert (list(state.jobs), state.document) == ([job], document)
+    stopped = await accept(running, document)
+    assert (stopped, (await ops.revocations.Get(pb.GetRevocationsRequest())).document) == ([job], document)
     assert not await w1.report(job, "running")
     stored = await running.server.jobs.get(job)
     assert stored.state == "cancelled"
     assert stored.error is not None
     assert stored.error.reason is Reason.REVOKED
     # The ledger shows it once, also when the same document comes again.
-    assert not (await accept(ops, document)).jobs
+    assert not await accept(running, document)
     (leaf,) = await leaves(running)
     assert (leaf.target, leaf.subject_sha256) == ("job", hashlib.sha256(job.encode()).hexdigest())
     assert await running.server.authority.has_change(peek_bulletin(document).digest)
@@ -66,15 +68,11 @@ async def test_a_revoked_job_ends_and_its_worker_is_told_to_stop(running: Runnin
 
 
 async def test_a_revoked_owner_loses_its_jobs_and_submits_none(running: Running) -> None:
-    alice, bob, ops = (
-        running.caller("owner", "alice"),
-        running.caller("owner", "bob"),
-        running.caller("operator", "ops"),
-    )
+    alice, bob = running.caller("owner", "alice"), running.caller("owner", "bob")
     owner, other = Owner(), Owner("bob")
     mine, theirs = await run_job(owner, alice), await run_job(other, bob)
-    state = await accept(ops, first := signed(running, 1, entry("owner", owner.identity.public.fingerprint)))
-    assert list(state.jobs) == [mine]
+    stopped = await accept(running, first := signed(running, 1, entry("owner", owner.identity.public.fingerprint)))
+    assert stopped == [mine]
     assert (await running.server.jobs.get(theirs)).state == "ready"
     error = await refusal(alice.jobs.Submit(pb.SubmitRequest(manifest=owner.manifest()[1])))
     assert error.reason is Reason.REVOKED
@@ -83,7 +81,7 @@ async def test_a_revoked_owner_loses_its_jobs_and_submits_none(running: Running)
     assert anew.state == "submitted"
     # After the revocation is lifted, the owner may submit again. Ended jobs stay ended.
     lifted = (entry("owner", owner.identity.public.fingerprint, "it was a mistake"),)
-    await accept(ops, signed(running, 2, lifted=lifted, after=first))
+    await accept(running, signed(running, 2, lifted=lifted, after=first))
     again = await alice.jobs.Submit(pb.SubmitRequest(manifest=owner.manifest()[1]))
     assert again.state == "submitted"
     assert (await running.server.jobs.get(mine)).state == "cancelled"
@@ -91,9 +89,9 @@ async def test_a_revoked_owner_loses_its_jobs_and_submits_none(running: Running)
 
 @pytest.mark.quick
 async def test_a_job_revoked_before_it_is_submitted_is_refused(running: Running) -> None:
-    alice, ops = running.caller("owner", "alice"), running.caller("operator", "ops")
+    alice = running.caller("owner", "alice")
     job, manifest = Owner().manifest()
-    await accept(ops, signed(running, 1, entry("job", job)))
+    await accept(running, signed(running, 1, entry("job", job)))
     assert (await refusal(alice.jobs.Submit(pb.SubmitRequest(manifest=manifest)))).reason is Reason.REVOKED
     assert (await refusal(alice.jobs.Get(pb.GetJobRequest(job_id=job)))).reason is Reason.NOT_FOUND
 
@@ -104,7 +102,7 @@ async def test_what_a_worker_showed_is_revoked_and_it_gets_no_jobs_until_that_is
     running: Running, target: str
 ) -> None:
     alice, w1, w2 = running.caller("owner", "alice"), running.caller("worker", "w1"), running.caller("worker", "w2")
-    ops, worker = running.caller("operator", "ops"), Worker()
+    worker = Worker()
     job = await run_job(Owner(), alice)
     await claim(w1, job)
     statements = (await w1.workers.GetChallenge(pb.GetChallengeRequest())).window_statements
@@ -114,8 +112,8 @@ async def test_what_a_worker_showed_is_revoked_and_it_gets_no_jobs_until_that_is
         "measurement": f"sev-snp:{MEASUREMENT.hex()}",
         "worker": hashlib.sha256(worker.recipient.public).hexdigest(),
     }[target]
-    state = await accept(ops, first := signed(running, 1, entry(target, subject)))
-    assert list(state.jobs) == [job]
+    stopped = await accept(running, first := signed(running, 1, entry(target, subject)))
+    assert stopped == [job]
     assert not await w1.report(job, "running")
     assert (await running.server.jobs.get(job)).state == "ready"  # another worker may take it
     assert (await refusal(claim(w1))).reason is Reason.QUARANTINED
@@ -126,7 +124,7 @@ async def test_what_a_worker_showed_is_revoked_and_it_gets_no_jobs_until_that_is
     error = await refusal(_release(w2, job, worker.evidence(statements)))
     assert error.reason is Reason.REVOKED
     assert (await refusal(claim(w2))).reason is Reason.QUARANTINED
-    await accept(ops, signed(running, 2, lifted=(entry(target, subject, "it was found"),), after=first))
+    await accept(running, signed(running, 2, lifted=(entry(target, subject, "it was found"),), after=first))
     assert (await claim(w1, job)).job_id == job
     assert all(each.lifted_at and "version 2" in each.why for each in await running.server.database.read(entries))
     assert [leaf.target for leaf in await leaves(running)] == [target]
@@ -139,14 +137,14 @@ async def _release(worker: Caller, job: str, evidence: bytes) -> Any:
 @pytest.mark.parametrize("role", ["owner", "worker"])
 async def test_only_operators_hand_it_over(running: Running, role: str) -> None:
     document = signed(running, 1, entry("job", JOB))
-    assert (await refusal(accept(running.caller(role, "alice"), document))).reason is Reason.ROLE
+    call = ChangesStub(running.caller(role, "alice").channel).Enter(EnterChangeRequest(content=document))
+    assert (await refusal(call)).reason is Reason.ROLE
     assert await running.server.revocations.document() == b""
 
 
 async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(running: Running) -> None:
-    ops = running.caller("operator", "ops")
     good = signed(running, 2, entry("job", JOB), entry("owner", "b" * 64))
-    await accept(ops, good)
+    await accept(running, good)
     past = int(time.time()) - 100
     for document, reason in (
         (signed(running, 3, entry("job", JOB), signer=Identity.generate()), Reason.SIGNATURE),
@@ -161,7 +159,9 @@ async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(runni
         (b"{}", Reason.MALFORMED),
         (b" " * (MAX_RELAYED + 1), Reason.TOO_LARGE),
     ):
-        found = (await refusal(accept(ops, document))).reason
+        with pytest.raises(KeyquorumError) as caught:
+            await accept(running, document)
+        found = caught.value.reason
         assert found is reason or (reason is Reason.SIGNATURE and found.startswith("SIGNATURE")), (found, reason)
         assert await running.server.revocations.document() == good
     assert len(await leaves(running)) == 2
@@ -169,7 +169,7 @@ async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(runni
 
 async def test_a_restarted_coordinator_still_enforces_a_list_and_has_logged_it_once(running: Running) -> None:
     job, manifest = Owner().manifest()
-    await accept(running.caller("operator", "ops"), signed(running, 1, entry("job", job)))
+    await accept(running, signed(running, 1, entry("job", job)))
     await running.stop()
     again = await Running.again(running.config, running.committee)
     try:

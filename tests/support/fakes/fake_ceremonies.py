@@ -31,7 +31,6 @@ class FakeCeremonies(rpc.CeremoniesServicer):
     - ``errors``: the errors to raise at a step, one per call.
     - ``lie``: commit to different seeds than the other custodians.
     - ``hold``: wait for the event before answering a step.
-    - ``old``: behave like the first release, which makes no ceremony keys.
     """
 
     custodian: FakeCustodian
@@ -39,7 +38,6 @@ class FakeCeremonies(rpc.CeremoniesServicer):
     errors: dict[str, list[KeyquorumError]] = field(default_factory=dict)
     hold: dict[str, asyncio.Event] = field(default_factory=dict)
     lie: bool = False
-    old: bool = False
     calls: list[str] = field(default_factory=list)
     active: list[str] = field(default_factory=list)
     plans: dict[str, CeremonyPlan] = field(default_factory=dict)
@@ -57,7 +55,7 @@ class FakeCeremonies(rpc.CeremoniesServicer):
         self.plans[plan.ceremony_id] = plan
         key = CeremonyKey(plan.digest, self.custodian.id, RecipientKey.generate(plan.suite).public)
         statement = sign(self.custodian.identity, CEREMONY_KEY_TYPE, key.to_payload())
-        return pb.ProposeResponse(statement=statement, ceremony_keys=not self.old)
+        return pb.ProposeResponse(statement=statement, ceremony_keys=True)
 
     async def Share(self, request: pb.ShareRequest, context: Any) -> pb.ShareResponse:
         await self._step("share")

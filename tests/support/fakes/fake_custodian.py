@@ -26,12 +26,12 @@ from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.notes import parse_note
 from keyquorum_core.ledger.witness_keys import witness_name
-from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import RELEASE, Roster
 from keyquorum_core.operators.roster_entries import Operator, RosterCustodian
 from keyquorum_core.release.protocol import ReleaseEntry, make_window, sign_answer, sign_receipts, window_of
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
+from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, NewestResponse
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import RpcGuard
 from keyquorum_runtime.tls.certificates import self_signed
@@ -68,7 +68,6 @@ class Behaviour:
     window_shift: int = 0
     sealed: int = 1500
     clock_shift: int = 0
-    revoke_error: KeyquorumError | None = None
     group: int = 0
     keys: list[tuple[str, int, str]] = field(default_factory=lambda: [("k1", 1, "active")])
 
@@ -83,7 +82,6 @@ class FakeCustodian(rpc.CustodianServicer):
         self.tls = self_signed(CLUSTER, "custodian", custodian_id, now=int(time.time()))
         self.behaviour = Behaviour()
         self.ledger_size = 0
-        self.versions_received = []
         self.revocations = 0, ""
         self.requests: list[pb.ReleaseRequest] = []
         self.updates: list[pb.CheckpointUpdate] = []  # updates that came without a request
@@ -99,11 +97,20 @@ class FakeCustodian(rpc.CustodianServicer):
     async def start(self, callers: list[bytes]) -> None:
         guard = RpcGuard(
             CLUSTER,
-            {f"/keyquorum.v1.{service}/": frozenset({"coordinator"}) for service in ("Custodian", "Ceremonies")},
+            {
+                f"/keyquorum.v1.{service}/": frozenset({"coordinator"})
+                for service in ("Custodian", "Ceremonies", "LedgerCopies")
+            },
             report=lambda method, reference, error: print(method, repr(error)),
         )
         self._server = grpc.aio.server(interceptors=[guard], options=server_options())
         rpc.add_CustodianServicer_to_server(self, self._server)
+        newest = grpc.unary_unary_rpc_method_handler(
+            self.Newest, NewestRequest.FromString, NewestResponse.SerializeToString
+        )
+        self._server.add_generic_rpc_handlers(
+            [grpc.method_handlers_generic_handler("keyquorum.v1.LedgerCopies", {"Newest": newest})]
+        )
         self.add_services(self._server)
         self.port = self._server.add_secure_port(f"127.0.0.1:{self.port}", server_credentials(self.tls, callers))
         await self._server.start()
@@ -208,6 +215,10 @@ class FakeCustodian(rpc.CustodianServicer):
         )
         return pb.GetWindowResponse(statement=window.sign(self.identity))
 
+    async def Newest(self, request: NewestRequest, context: Any) -> NewestResponse:
+        """It has no checkpoint and no copies of ledger entries, and claims to have read all, so it is sent none."""
+        return NewestResponse(first=1 << 40, end=1 << 40, read=1 << 40)
+
     async def Describe(self, request: pb.DescribeRequest, context: Any) -> pb.DescribeResponse:
         keys = [pb.KeyEpoch(key_id=key, epoch=epoch, state=state) for key, epoch, state in self.behaviour.keys]
         return pb.DescribeResponse(
@@ -220,14 +231,6 @@ class FakeCustodian(rpc.CustodianServicer):
             revocations_digest=self.revocations[1],
             release_group=self.behaviour.group,
         )
-
-    async def Revoke(self, request: pb.RevokeRequest, context: Any) -> pb.RevokeResponse:
-        if self.behaviour.revoke_error is not None:
-            raise self.behaviour.revoke_error
-        bulletin = peek_bulletin(request.document)
-        self.versions_received.append(bulletin.version)
-        self.revocations = bulletin.version, bulletin.digest
-        return pb.RevokeResponse(version=bulletin.version, digest=bulletin.digest)
 
 
 @dataclass

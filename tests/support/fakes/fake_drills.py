@@ -130,8 +130,3 @@ class _Revocations(coordinator_rpc.RevocationsServicer):
 
     async def Get(self, request: coordinator_pb.GetRevocationsRequest, context: Any) -> coordinator_pb.RevocationsState:
         return coordinator_pb.RevocationsState(document=self._drills.document)
-
-    async def Accept(
-        self, request: coordinator_pb.AcceptRevocationsRequest, context: Any
-    ) -> coordinator_pb.RevocationsState:
-        raise AssertionError("a drill's documents go to the coordinator with the drill")

@@ -7,9 +7,8 @@ from typing import Any
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.fakes.fake_custodian import CLUSTER, FakeCommittee
-from tests.support.scenes.coordinator import Caller, Running
+from tests.support.scenes.coordinator import Running
 
 
 def entry(target: str, subject: str, reason: str = "stolen") -> dict[str, object]:
@@ -40,5 +39,9 @@ def signed(
     return sign_bulletin(Bulletin(**(members | changes)), [signer or running.committee.operator])
 
 
-async def accept(operator: Caller, document: bytes) -> pb.RevocationsState:
-    return await operator.revocations.Accept(pb.AcceptRevocationsRequest(document=document))
+async def accept(running: Running, document: bytes) -> list[str]:
+    """Give the coordinator a list, as its board does. Returns the ids of the jobs that ended or lost their worker."""
+    revocations = running.server.revocations
+    stopped = await revocations.accept(document)
+    await revocations.relay_once()
+    return [job.job_id for job in stopped]

@@ -8,8 +8,8 @@ from pathlib import Path
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.ledger.cosignatures import Cosigner
-from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.ledger.log_trust import LogTrust
+from keyquorum_core.ledger.log_keys import LogSigner, log_name
+from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.decide.release.request import Inclusion
 from keyquorum_custodian.keystore.store import Keystore
@@ -39,6 +39,41 @@ class FixedVoters(Vouchers):
         self.advance(self._trust.decided_at({**self.heard, self._me: now}))
 
 
+class HasReadEverything:
+    """The follower of a witness without a node. Its log has no changes, so there is nothing to read."""
+
+    def __init__(self, witness):
+        pass
+
+    def follow(self, tail, size, root):
+        pass
+
+    def root_of(self, size, tail):
+        return None
+
+    def settle(self):
+        pass
+
+    def require_complete(self):
+        pass
+
+
+def lone_witness(trust, cosigner, store, clock, name, *, open_follower=HasReadEverything, **options):
+    """The witness of custodian ``name``, which was never restored."""
+    vouchers = FixedVoters(trust, store, log_name(trust.log), name, max_age=DECISION_AGE, now=int(clock()))
+    return Witness(
+        trust,
+        cosigner,
+        store,
+        clock,
+        max_age=AGE,
+        vouchers=vouchers,
+        open_follower=open_follower,
+        may_cosign=lambda: None,
+        **options,
+    )
+
+
 class Scene:
     """A log, this custodian's keystore, and its witness; :meth:`restart` forgets what was only in memory."""
 
@@ -53,11 +88,9 @@ class Scene:
     def clock(self) -> float:
         return self.now
 
-    def restart(self, trust: LogTrust | None = TRUST) -> Witness:
+    def restart(self, trust: LogTrust = TRUST, **options) -> Witness:
         store = LedgerStore(self.keystore)
-        self.witness = Witness(
-            trust, COSIGNERS[ME], store, self.clock, max_age=AGE, vouchers=FixedVoters, on_alarm=self.heard.append
-        )
+        self.witness = lone_witness(trust, COSIGNERS[ME], store, self.clock, ME, on_alarm=self.heard.append, **options)
         return self.witness
 
     def vouch(self) -> None:

@@ -122,7 +122,7 @@ class Custodian:
         windows, keystore = Mock(current_nonces=lambda: {WINDOW: NONCE}), Mock(appraisal=lambda *_: None)
         self.scene, self.kept = scene, KeptCollateral(scene.path / "kept.json", BY, Mock(), scene.clock)
         self.appraisals = Appraisals(
-            for_workers([scene.reference], inventory), "ch-1", windows, keystore, Mock(), (), self.kept
+            for_workers([scene.reference], inventory), "ch-1", windows, keystore, Mock(), (), self.kept, str
         )
 
     def refresh(self):

@@ -243,10 +243,3 @@ def test_verify_raises_if_either_signature_is_wrong(half, algorithm):
     with pytest.raises(RefusedError, match=algorithm) as caught:
         ALICE.public.verify(b"m", *pair)
     assert caught.value.reason is Reason.SIGNATURE
-
-
-@pytest.mark.parametrize(("message", "result"), [(b"m", ""), (b"forged", "Ed25519")])
-def test_verifies_keeps_its_result_and_names_its_successor(message, result):
-    with pytest.warns(FutureWarning, match=r"Use verify\(\)") as warned:
-        assert ALICE.public.verifies(message, *ALICE.sign_pair(b"m")) == result
-    assert warned[0].filename == __file__

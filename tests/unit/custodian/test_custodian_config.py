@@ -25,6 +25,10 @@ NOW = 1_700_000_000
 ALICE = Identity.generate()
 
 
+def all_admitted(folder):
+    return Owners(folder, lambda name, request: None, lambda name, identity: None)
+
+
 def config(directory: Path, **changes: str) -> CustodianConfig:
     members = {"id": "ch-1", "jurisdiction": "CH", "cluster": "demo", "listen": "127.0.0.1:7001"}
     members |= {"admin_listen": "127.0.0.1:0", "metrics_listen": ""} | changes
@@ -153,7 +157,7 @@ def test_init_on_a_full_disk_leaves_nothing(tmp_path: Path, monkeypatch: pytest.
 
 
 def test_an_owner_is_known_once_added_and_unknown_once_removed(tmp_path: Path) -> None:
-    owners = Owners(tmp_path)
+    owners = all_admitted(tmp_path)
     with pytest.raises(RefusedError) as caught:
         owners.identity("alice")
     assert caught.value.reason is Reason.UNKNOWN_OWNER
@@ -171,7 +175,7 @@ def test_an_owner_file_rewritten_in_place_counts_at_once(
 ) -> None:
     if settled:
         monkeypatch.setattr("keyquorum_runtime.disk.file_stamps._SETTLED_NS", -(1 << 62))
-    owners = Owners(tmp_path)
+    owners = all_admitted(tmp_path)
     add_owner(tmp_path, public_file())
     add_owner(tmp_path, public_file("bea"))
     assert owners.identity("alice") == owners.identity("bea") == ALICE.public
@@ -191,7 +195,7 @@ def test_an_owner_is_not_replaced_by_another_of_the_same_name(tmp_path: Path) ->
     with pytest.raises(StateError) as caught:
         add_owner(tmp_path, public_file(identity=Identity.generate()))
     assert caught.value.reason is Reason.EXISTS
-    assert Owners(tmp_path).identity("alice") == ALICE.public
+    assert all_admitted(tmp_path).identity("alice") == ALICE.public
 
 
 @pytest.mark.parametrize("file", [b"", b"{}", public_file(name="../../etc/passwd"), public_file(role="operator")])
@@ -204,7 +208,7 @@ def test_a_file_that_is_no_owner_is_refused(tmp_path: Path, file: bytes) -> None
 def test_an_owner_file_under_another_name_is_refused(tmp_path: Path) -> None:
     add_owner(tmp_path, public_file())
     (tmp_path / "alice.json").rename(tmp_path / "mallory.json")
-    owners = Owners(tmp_path)
+    owners = all_admitted(tmp_path)
     assert owners.all() == {}
     assert list(owners.broken) == ["mallory.json"]
     with pytest.raises(RefusedError, match="cannot read"):
@@ -215,7 +219,7 @@ def test_an_owner_file_under_another_name_is_refused(tmp_path: Path) -> None:
 def test_a_broken_owner_file_concerns_its_own_owner_only(tmp_path: Path, content: bytes) -> None:
     add_owner(tmp_path, public_file())
     (tmp_path / "bob.json").write_bytes(content)
-    owners = Owners(tmp_path)
+    owners = all_admitted(tmp_path)
     assert owners.identity("alice") == ALICE.public
     assert list(owners.broken) == ["bob.json"]
     (tmp_path / "bob.json").unlink()

@@ -17,7 +17,7 @@ from keyquorum_custodian.decide.owners.members import require_member
 from keyquorum_custodian.transitions.admin_requests import AdminRequests
 from keyquorum_custodian.trust import owners
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_custodian.trust.owners import Owners, add_owner
+from keyquorum_custodian.trust.owners import OwnerFolder, Owners, add_owner
 from keyquorum_custodian.trust.roster_files import read_next
 from tests.support.bed.clock import START, Clock
 from tests.support.bed.committee import found_committee
@@ -62,18 +62,22 @@ def test_an_owner_has_a_valid_name(committee):
     )
     refused(Reason.MALFORMED, add_owner, folder, json.dumps({**public, "name": "../alice"}).encode())
     (folder / "Not a name.json").write_text(json.dumps({"name": "Not a name", "identity": public["identity"]}))
-    assert Owners(folder).all().keys() == {"alice"}
+    assert OwnerFolder(folder).in_files().keys() == {"alice"}
 
 
 def test_there_is_a_limit_on_owners(committee, monkeypatch):
     monkeypatch.setattr(owners, "_MAX_OWNERS", 0)
-    refused(Reason.TOO_LARGE, Owners(committee.directory("ch-1") / "owners").all)
+    refused(Reason.TOO_LARGE, OwnerFolder(committee.directory("ch-1") / "owners").in_files)
 
 
 def test_an_owner_from_the_board_counts_only_with_a_list_of_members(committee):
     folder, node = committee.directory("ch-1") / "owners", committee.open("ch-1")
     add_owner(folder, (committee.folder / "alice.pub.json").read_bytes(), request=DIGEST)
-    known = Owners(folder, lambda name, request: require_member(node.sources.views(ADMITTED).newest, name, request))
+    known = Owners(
+        folder,
+        lambda name, request: require_member(node.sources.views(ADMITTED).newest, name, request),
+        lambda name, identity: None,
+    )
     assert known.all() == {}
     refused(Reason.UNKNOWN_OWNER, known.identity, "alice")
 

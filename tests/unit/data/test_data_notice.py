@@ -13,7 +13,6 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, sign
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.job import data_notice as notices
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_core.migration.signed_notices import NOTICE_TYPE
 from keyquorum_custodian.trust.data_notices import RegisteredOwner, dependents
@@ -157,7 +156,5 @@ def test_bytes_are_pinned() -> None:
         b'{"change":"register","cluster":"demo","epoch":3,"files":["' + b"0" * 63 + b'1"],"key_id":"chem-2027",'
         b'"number":1800000000123,"owner":"alice","until":0}'
     )
-    receipt = notices.NoticeReceipt("ab" * 32, "ch-1")
-    assert receipt.payload() == b'{"custodian":"ch-1","notice_sha256":"' + b"ab" * 32 + b'"}'
     with pytest.raises(MalformedError):
         DataNotice.parse(sign(Identity.generate(), NOTICE_TYPE, made.payload()))

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import pytest
 from hypothesis import given, settings
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed import sealing
@@ -60,7 +59,6 @@ READERS = {
     "header": lambda data: key_of(DataSetHeader.open(data)),
     "listing": lambda data: list(read_listing(io.BytesIO(data))),
     "grant": lambda data: Grant.open(data, HEADER),
-    "revocation": lambda data: GrantRevocation.open(data, HEADER.description.owner_identity),
 }
 
 

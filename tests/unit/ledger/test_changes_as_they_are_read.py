@@ -43,12 +43,16 @@ def announce_transfer(committee):
 
 
 @pytest.fixture
-def periods(three):
-    """The waiting periods of a custodian that objects to no transfer."""
-    waiting = three.nodes[ME].waiting
-    waiting.to_begin.clear()
-    waiting.to_continue.clear()
-    return waiting
+def vouching(three):
+    """The checks of a custodian that objects to no transfer."""
+    checks = three.nodes[ME].vouching
+    checks.check_begin = checks.check_continue = lambda change: None
+    return checks
+
+
+@pytest.fixture
+def periods(three, vouching):
+    return three.nodes[ME].waiting
 
 
 def test_a_change_that_enters_again_is_void(three):
@@ -79,18 +83,18 @@ def test_a_period_begins_only_when_its_change_is_decided(three, periods):
     assert periods.ends([digest]) == {digest: three.clock.now + three.nodes[ME].config.waiting_period}
 
 
-def test_a_failing_disk_is_no_objection_to_a_period(three, periods):
+def test_a_failing_disk_is_no_objection_to_a_period(three, vouching):
     announce_transfer(three)
-    periods.to_begin[transfers.KIND] = failing_disk
+    vouching.check_begin = failing_disk
     assert_fails_with_the_disk(show, three, [ME])
 
 
-def test_a_custodian_checks_its_counts_whenever_it_follows_the_ledger(three, periods):
+def test_a_custodian_checks_its_counts_whenever_it_follows_the_ledger(three, periods, vouching):
     digest = announce_transfer(three)
     show(three, [ME])
-    periods.to_continue[transfers.KIND] = failing_disk
+    vouching.check_continue = failing_disk
     assert_fails_with_the_disk(periods.follow)
     assert periods.ends([digest])[digest] > 0
-    periods.to_continue[transfers.KIND] = Mock(side_effect=RefusedError(Reason.STATE, "the name has another owner"))
+    vouching.check_continue = Mock(side_effect=RefusedError(Reason.STATE, "the name has another owner"))
     periods.follow()
     assert periods.ends([digest]) == {digest: 0}

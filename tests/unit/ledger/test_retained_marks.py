@@ -27,7 +27,7 @@ def keys():
 def owners_in(folder, **identities):
     for name, identity in identities.items():
         add_owner(folder, PublicKeys(name, "owner", identity, RecipientKey.generate().public).to_bytes())
-    return Owners(folder)
+    return Owners(folder, lambda name, request: None, lambda name, identity: None)
 
 
 def transfer_marks(giver, heir_name, heir):

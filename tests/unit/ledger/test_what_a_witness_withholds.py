@@ -1,15 +1,19 @@
 """A custodian vouches for nothing while it has proof of a fork, unread leaves, or a damaged record of the log."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.ledger.log_keys import origin_digest
 from keyquorum_core.ledger.merkle import MAX_PROOF, leaf_hash
+from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.decide.release.request import NOWHERE, Inclusion
-from keyquorum_custodian.ledger.reader import EntryReader
+from keyquorum_custodian.ledger.reader import EntryReader, open_changes
 from keyquorum_custodian.ledger.store import LedgerStore, ScratchLedgerStore
 from keyquorum_custodian.ledger.vouchers import Vouchers
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, Tail
+from keyquorum_custodian.transitions.commits import LedgerCommits
 from tests.support.scenes.witness_scene import AGE, COSIGNERS, LOG, ME, OTHERS, START, TRUST, make_scene
 
 ORIGIN = origin_digest(LOG.origin)
@@ -26,7 +30,12 @@ def scene(tmp_path):
 
 @pytest.fixture
 def reader(scene):
-    return EntryReader(scene.keystore, scene.witness, "ab" * 32, scene.clock)
+    roster = Mock(spec=Roster, log_key=LOG.keys, cluster_id="ab" * 32, version=1, digest="ab" * 32, previous="")
+    changes = open_changes(scene.keystore, roster, START)
+    commits = Mock(spec=LedgerCommits, count_committed=lambda read, accepted: 0)
+    return scene.restart(
+        open_follower=lambda witness: EntryReader(scene.keystore, witness, changes, commits, scene.clock)
+    ).follower
 
 
 @pytest.fixture
@@ -89,9 +98,8 @@ def test_after_an_obstacle_the_newest_checkpoint_has_no_cosignature(scene, inclu
     assert cosignatures() == 0
 
 
-def test_a_witness_without_a_log_publishes_nothing(scene):
-    scene.show()
-    refused(Reason.NOT_FOUND, "has not cosigned a checkpoint", scene.restart(None).published, ORIGIN)
+def test_nothing_is_published_before_the_first_checkpoint(scene):
+    refused(Reason.NOT_FOUND, "has not cosigned a checkpoint", scene.witness.published, ORIGIN)
 
 
 def test_a_stored_root_that_the_log_has_not_signed_stops_the_start(scene):

@@ -261,14 +261,6 @@ def test_cosigning_needs_the_size_seen_last(scene: Scene) -> None:
     refused(Reason.LEDGER_CONFLICT, lambda: scene.witness.serve(scene.log.update(3, size=3), cosign=True))
 
 
-def test_a_roster_without_a_log_means_that_nothing_is_shown(scene: Scene) -> None:
-    inclusion = scene.show(b"leaf")
-    witness = scene.restart(None)
-    refused(Reason.LEDGER_ORIGIN, lambda: witness.require_shown(leaf_hash(b"leaf"), inclusion))
-    refused(Reason.LEDGER_ORIGIN, lambda: witness.update(scene.log.update(0)))
-    refused(Reason.LEDGER_ORIGIN, lambda: witness.cosign(0, (), scene.log.checkpoint().encode()))
-
-
 def test_a_new_log_of_a_new_roster_begins_anew(scene: Scene) -> None:
     scene.log.fill(4)
     scene.vouch()

@@ -76,6 +76,8 @@ class Custodian:
             (NUMBER, OTHER),
             cluster="demo",
             cluster_id=CLUSTER_ID,
+            in_ledger=lambda kind: "",
+            own_signers={},
             operators=operators,
             threshold=threshold,
             keystore=self.keystore,

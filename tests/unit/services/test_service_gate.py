@@ -2,13 +2,10 @@
 
 import asyncio
 import json
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from keyquorum_core.legacy.grant_revocation import GrantRevocation
 
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.changes.owners import ListedService, ServiceValue, Withdrawal
@@ -24,8 +21,8 @@ from keyquorum_gpu_worker.services.leasing import open_service
 from tests.support import policies
 from tests.support.bed.clock import START
 from tests.support.logs.revocations import Coordinator, revoke
-from tests.support.processes.mixed import first_release
 from tests.support.rights.service_gate import OTHER_CHIP, Scene
+from tests.support.rights.stored_revocations import store_revocation
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.gate import refused, signed
 
@@ -73,8 +70,7 @@ def test_a_service_gets_only_what_its_owner_and_the_policies_allow(scene):
 @pytest.mark.quick
 def test_a_revocation_survives_restarts_and_cannot_be_missed(scene):
     assert scene.node.gate.release(scene.request())
-    revocation = GrantRevocation("demo", "alice", revocation_id(peek_request(scene.envelope).binding().subject))
-    scene.node.revoked_grants.add(revocation.sign(scene.owner), START)
+    store_revocation(scene.node, "alice", revocation_id(peek_request(scene.envelope).binding().subject))
     scene.committee.nodes.pop("ch-1").close()
     node = scene.committee.open("ch-1")
     refused(node, scene.request(), "service", Reason.REVOKED)
@@ -149,10 +145,3 @@ def test_an_agent_takes_no_job_and_no_other_service(scene):
         with pytest.raises(KeyquorumError) as caught:
             open_service(envelope, wanted)
         assert caught.value.reason is Reason.WRONG_JOB
-
-
-def test_the_first_release_refuses_a_service(scene, tmp_path):
-    read = "import sys, keyquorum_custodian.gate as gate; gate.peek_asked(sys.stdin.buffer.read())"
-    old = {"env": {"PYTHONPATH": first_release(tmp_path / "old")}, "capture_output": True}
-    assert subprocess.run([sys.executable, "-c", read], input=signed(scene.committee), **old).returncode == 0
-    assert b"MalformedError" in subprocess.run([sys.executable, "-c", read], input=scene.envelope, **old).stderr

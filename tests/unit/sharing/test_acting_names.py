@@ -1,5 +1,6 @@
 """A name to act for comes from the caller, so it is checked before anything is looked up under it."""
 
+import asyncio
 from unittest.mock import create_autospec
 
 import pytest
@@ -25,6 +26,8 @@ async def test_a_bad_name_is_refused_before_it_is_looked_up(role, caller, name):
         create_autospec(DelegateAccess, instance=True),
     )
     with pytest.raises(MalformedError) as caught:
-        await Acting(name_holders, delegates)(AuthenticatedPeer("demo", role, caller), name, "/keyquorum.v1.Jobs/List")
+        await Acting(name_holders, delegates, lambda method: asyncio.sleep(0))(
+            AuthenticatedPeer("demo", role, caller), name, "/keyquorum.v1.Jobs/List"
+        )
     assert (caught.value.reason, caught.value.message) == (Reason.MALFORMED, "bad name to act for")
     assert name_holders.mock_calls == delegates.mock_calls == []

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from keyquorum_coordinator.data import catalogue
+from keyquorum_coordinator.data.sealing_tables import GrantRow
 from keyquorum_coordinator.data.tables import DataSetRow
 from keyquorum_coordinator.sharing.grants import Grants
 from keyquorum_coordinator.storage.database import Database
@@ -33,7 +34,7 @@ def test_a_newer_grant_for_other_code_does_not_hide_why_the_jobs_own_has_ended(t
             await grants.add("hospital", grant)
         assert [each.grant for each in await grants.inputs(scene.job())] == [own]
         if reason is Reason.REVOKED:
-            await grants.revoke("hospital", Grant.peek(own).id)
+            await database.write(lambda session: setattr(session.get(GrantRow, Grant.peek(own).id), "revoked", True))
         else:
             now = START + 30
         with pytest.raises(RefusedError) as caught:

@@ -34,7 +34,7 @@ class AcceptedCheckpoints(Protocol):
 
 
 class OldRevocations(Protocol):
-    """The grants and services that owners have revoked at this custodian, outside the ledger, as release 0.2 did."""
+    """The grants and services that owners revoked at this custodian before the migration, outside the ledger."""
 
     def has(self, owner: str, grant_id: str) -> bool: ...
 
