@@ -132,7 +132,7 @@ class RosterInUse:
 
     def _require_same_cluster(self, found: Roster) -> None:
         # A pilot cluster can have the same name and operators.
-        if self.current.cluster_id and found.cluster_id != self.current.cluster_id:
+        if found.cluster_id != self.current.cluster_id:
             raise RefusedError(
                 Reason.ROSTER,
                 "the roster is for another cluster of the same name",
