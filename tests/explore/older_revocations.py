@@ -1,8 +1,10 @@
-"""Every order of events around the upgrade of a cluster whose operators revoke the owner alice before it.
+"""Every order of events around the migration of a cluster whose operators have revoked the owner alice before it.
 
 ``OlderList``, ``Bulletins``, ``RestoreState``, the comparison of testimonies and the ledger's rule for the operators'
 changes are the real code. Disks, signatures and the count of offers are stand-ins. A backup can have any list that
 ever existed, or none. Corrupt custodians confirm every backup, and say that the ledger has all revocations.
+
+Before the migration, a model of the older release writes the disks. It keeps the list with the highest version.
 """
 
 from __future__ import annotations
@@ -14,8 +16,6 @@ from itertools import combinations
 from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
-
-from keyquorum_custodian.legacy.protocol import protocol_of
 
 from keyquorum_core.backup import recovery_statement_checks
 from keyquorum_core.changes import rules
@@ -66,9 +66,10 @@ class Ledger:
     time = NOW
     roster = SimpleNamespace(cluster="demo", operator_identities=dict, operator_threshold=1)
 
-    def __init__(self, upgraded, newest, marked):
-        self.cluster_id = CLUSTER_ID if upgraded else ""
-        topics = {UPGRADED: upgraded, OPERATORS_COVERED: marked}
+    cluster_id = CLUSTER_ID
+
+    def __init__(self, newest, marked):
+        topics = {UPGRADED: True, OPERATORS_COVERED: marked}
         self._topics = {topic: InForce("", "", 0, bytes) for topic, is_set in topics.items() if is_set}
         if newest:
             self._topics[TOPIC] = InForce(read(newest).digest, "", 0, lambda: newest)
@@ -82,14 +83,14 @@ class Ledger:
 @cache
 def enters(newest, change):
     try:
-        rules.judge(rules.ledger_entry_of(change, NOW), change, Ledger(True, newest, False))
+        rules.judge(rules.ledger_entry_of(change, NOW), change, Ledger(newest, False))
     except KeyquorumError:
         return False
     return True
 
 
 class Custodian(NamedTuple):
-    """An honest one. ``memory`` is what its process knows besides the disk. The last three members are derived."""
+    """An honest one. ``memory`` is what its process knows besides the disk. The last three fields are derived."""
 
     served_before: bool
     document: bytes = b""
@@ -118,13 +119,19 @@ class Disk:
         self.document = envelope
 
 
+def _run_older_release(custodian, given):
+    document = max(custodian.document, given, key=lambda each: read(each).version if each else 0)
+    return custodian._replace(document=document)
+
+
 @cache
-def _run(custodian, upgraded, newest, marked, given, source):
-    disk, ledger = Disk(custodian), Ledger(upgraded, newest, marked)
+def _run(custodian, newest, marked, given, source):
+    disk, ledger = Disk(custodian), Ledger(newest, marked)
     restore = RestoreState(disk)
     restore.mark = custodian.mark
-    trust = {"cluster": "demo", "operators": {}, "threshold": 1, "cluster_id": ledger.cluster_id}
-    held = protocol_of(ledger).bulletins(
+    trust = {"cluster": "demo", "operators": {}, "threshold": 1, "cluster_id": CLUSTER_ID, "own_signers": {}}
+    trust["in_ledger"] = lambda _: read(newest).digest if newest else ""
+    held = bulletins.Bulletins(
         Path(__file__).with_name("none"), [REVOCATIONS], keystore=disk, clock=lambda: NOW, **trust
     )
     older = OlderList(ledger, held, disk, restore, served_before=custodian.served_before)
@@ -146,7 +153,7 @@ def _run(custodian, upgraded, newest, marked, given, source):
     return Custodian(custodian.served_before, *stored, memory, covered, serves, serves_alice)
 
 
-class Seat(NamedTuple):
+class Member(NamedTuple):
     """``missed``: it served without alice's revocation before the upgrade, and could not know. ``said``: the ledger has
     its word that it covers all revocations."""
 
@@ -159,7 +166,7 @@ class World(NamedTuple):
     """``older`` and ``changes`` are the operators' lists before and after the upgrade. ``misled``: custodians that had
     missed the revocation, and corrupt ones, were a quorum for the mark."""
 
-    seats: tuple[Seat, ...]
+    members: tuple[Member, ...]
     losses: int
     older: tuple[bytes, ...] = ()
     upgraded: bool = False
@@ -177,16 +184,18 @@ class World(NamedTuple):
         return (OTHER, ALICE)[: len(self.older)]
 
     def run(self, custodian, given=b"", source=DocumentSource.PIN):
-        return _run(custodian, self.upgraded, self.newest, self.marked, given, source)
+        if not self.upgraded:
+            return _run_older_release(custodian, given)
+        return _run(custodian, self.newest, self.marked, given, source)
 
-    def with_seat(self, at, seat):
-        return self._replace(seats=(*self.seats[:at], seat, *self.seats[at + 1 :]))
+    def with_member(self, at, member):
+        return self._replace(members=(*self.members[:at], member, *self.members[at + 1 :]))
 
     def with_custodian(self, at, custodian, *given):
-        return self.with_seat(at, self.seats[at]._replace(custodian=self.run(custodian, *given)))
+        return self.with_member(at, self.members[at]._replace(custodian=self.run(custodian, *given)))
 
     def for_all(self, step):
-        return self._replace(seats=tuple(each._replace(custodian=step(each.custodian)) for each in self.seats))
+        return self._replace(members=tuple(each._replace(custodian=step(each.custodian)) for each in self.members))
 
     def enter(self, version, owners):
         change = signed(version, owners, after=self.newest)
@@ -195,7 +204,7 @@ class World(NamedTuple):
 
     def install(self, at):
         """Its admin installs the complete list, with a version above all others."""
-        return self.with_custodian(at, self.seats[at].custodian, signed(9, self.present))
+        return self.with_custodian(at, self.members[at].custodian, signed(9, self.present))
 
 
 @cache
@@ -213,7 +222,7 @@ class Search:
 
     def __init__(self, honest, corrupt, needed, losses):
         self.corrupt, self.needed = corrupt, needed
-        world = World((Seat(Custodian(served_before=True)),) * honest, losses)
+        world = World((Member(Custodian(served_before=True)),) * honest, losses)
         self._start = world.for_all(world.run)
 
     def worlds(self):
@@ -223,21 +232,21 @@ class Search:
             world, story = queue.popleft()
             yield world, story
             for event, after in self._steps(world):
-                if (key := after._replace(seats=tuple(sorted(after.seats, key=hash)))) not in seen:
+                if (key := after._replace(members=tuple(sorted(after.members, key=hash)))) not in seen:
                     seen.add(key)
                     queue.append((after, (*story, event)))
 
     def _steps(self, world):
         if not world.upgraded:
             upgraded = world._replace(upgraded=True)
-            yield "upgrade", upgraded.for_all(lambda each: upgraded.run(each._replace(memory=())))
+            yield "upgrade", upgraded.for_all(upgraded.run)
             if len(world.older) < 2:
                 yield f"revoke {('another', 'alice')[len(world.older)]}", self._revoke(world)
         elif world.older and len(world.changes) < 2:
             for version in {len(world.older), 3 + len(world.changes)}:
                 yield f"sign version {version} from the present list", world.enter(version, world.present)
                 yield f"sign version {version} from an outdated list", world.enter(version, world.present[:-1])
-        for at in range(len(world.seats)):
+        for at in range(len(world.members)):
             for event, after in self._steps_of(world, at):
                 yield f"{at}: {event}", after
 
@@ -248,23 +257,23 @@ class Search:
         return world.for_all(lambda each: each if each.mark is WAITING else world.run(each, document))
 
     def _steps_of(self, world, at):
-        seat = world.seats[at]
-        custodian = seat.custodian
+        member = world.members[at]
+        custodian = member.custodian
         yield "restart", world.with_custodian(at, custodian._replace(memory=()))
         if world.losses:
             lost, blank = world._replace(losses=world.losses - 1), Custodian(served_before=not world.upgraded)
             yield (
                 "new",
-                lost.with_seat(at, Seat(world.run(blank), missed=not world.upgraded and ALICE in world.present)),
+                lost.with_member(at, Member(world.run(blank), missed=not world.upgraded and ALICE in world.present)),
             )
             for backup in (b"", *world.older, *world.changes):
                 restored = world.run(blank._replace(document=backup, mark=WAITING))
                 yield (
                     f"restore with version {(backup and read(backup).version) or 0}",
-                    lost.with_seat(at, Seat(restored)),
+                    lost.with_member(at, Member(restored)),
                 )
         if custodian.mark in (WAITING, UNHEARD):
-            others = [each for each in range(len(world.seats)) if each != at]
+            others = [each for each in range(len(world.members)) if each != at]
             for heard in (each for count in range(len(others) + 1) for each in combinations(others, count)):
                 yield f"hear {heard}", self.testify(world, at, heard)
         if not world.upgraded:
@@ -272,27 +281,27 @@ class Search:
                 yield "the coordinator brings a list", world.with_custodian(at, custodian, document)
         elif not custodian.serves:
             yield "install", world.install(at)
-        if world.upgraded and custodian.covered and not seat.said:
+        if world.upgraded and custodian.covered and not member.said:
             yield "offer", self.offer(world, at)
 
     def testify(self, world, at, heard):
         """If some honest custodians are not ``heard``, the admin goes on without them."""
-        custodian, peers = world.seats[at].custodian, [world.seats[each].custodian for each in heard]
+        custodian, peers = world.members[at].custodian, [world.members[each].custodian for each in heard]
         for peer in peers:
             if peer.document in (*world.older, *world.changes):  # it takes no change that the ledger lacks
                 custodian = world.run(custodian, peer.document, DocumentSource.LEDGER)
         if any(objects(peer.document, custodian.document) for peer in peers):
             return world.with_custodian(at, custodian)
-        is_proved = len([each for each in peers if each.mark in (None, PROVED)]) == len(world.seats) - 1
+        is_proved = len([each for each in peers if each.mark in (None, PROVED)]) == len(world.members) - 1
         # No honest custodian that remains has the revocation.
         is_lost = ALICE in world.present and not any(has_alice(each.document) for each in peers)
-        seat = world.seats[at]._replace(missed=is_proved and is_lost and not world.upgraded)
-        world = world.with_seat(at, seat)
+        member = world.members[at]._replace(missed=is_proved and is_lost and not world.upgraded)
+        world = world.with_member(at, member)
         return world.with_custodian(at, custodian._replace(mark=PROVED if is_proved else UNHEARD))
 
     def offer(self, world, at):
-        world = world.with_seat(at, world.seats[at]._replace(said=True))
-        said = [each for each in world.seats if each.said]
+        world = world.with_member(at, world.members[at]._replace(said=True))
+        said = [each for each in world.members if each.said]
         if world.marked or len(said) + self.corrupt < self.needed:
             return world
         world = world._replace(marked=True, misled=all(each.missed for each in said))
@@ -301,18 +310,16 @@ class Search:
     def healed(self, world):
         """An honest coordinator has entered a complete list, and has brought testimonies and offers."""
         world = world.enter(8, world.present)
-        for at, seat in enumerate(world.seats):
-            if seat.custodian.mark is WAITING:
-                world = self.testify(world, at, [each for each in range(len(world.seats)) if each != at])
-        for at in range(len(world.seats)):
-            world = self.offer(world, at) if world.seats[at].custodian.covered else world
+        for at, member in enumerate(world.members):
+            if member.custodian.mark is WAITING:
+                world = self.testify(world, at, [each for each in range(len(world.members)) if each != at])
+        for at in range(len(world.members)):
+            world = self.offer(world, at) if world.members[at].custodian.covered else world
         return world
 
 
 def broken(world):
     """Whether an honest custodian releases to alice, outside docs/guides/operator/upgrade-limits.md."""
-    return ALICE in world.present and any(
-        seat.custodian.serves_alice
-        and not (seat.missed or world.misled or (seat.custodian.mark is UNHEARD and not world.upgraded))
-        for seat in world.seats
-    )
+    if ALICE not in world.present or world.misled:
+        return False
+    return any(member.custodian.serves_alice and not member.missed for member in world.members)

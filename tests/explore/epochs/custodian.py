@@ -16,7 +16,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from keyquorum_custodian.legacy.protocol import protocol_of
 
 from keyquorum_core.ceremony.states import CeremonyKind, CeremonyState, CeremonyStep
 from keyquorum_core.changes.epochs import erasure_of
@@ -26,6 +25,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.migration.epoch_lists import OldEpochs
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_custodian.ceremonies import ledger_effects
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.ceremonies.destroy import DestroyParticipant
 from keyquorum_custodian.ceremonies.ledger_effects import LedgerEffects
 from keyquorum_custodian.ceremonies.make import MakeParticipant
@@ -82,6 +82,18 @@ class Disk:
 
     def has_seeds(self, epoch: Epoch) -> bool:
         return self.epochs.get(epoch, DESTROYED) != DESTROYED
+
+
+class _OlderRelease(CeremonyContext):
+    """Writes the keystores that a migration finds. The ceremonies of releases 0.1 to 0.3 did not wait for a ledger."""
+
+    def require_committed(self, certificate) -> None:
+        pass
+
+    def is_replaced(self, _) -> bool:
+        return True
+
+    is_imported = has_committed_keys = is_replaced
 
 
 class Custodians:
@@ -247,7 +259,7 @@ class Custodians:
                 epochs.add(HeldEpoch(EpochCertificateFacts.of(epoch.certificate, self._seeds), {}, row.retired_at), NOW)
         restore_state = SimpleNamespace(restored=False, mark=None, withheld={}, require_proved=_passes)
         identity, clock = cluster.identities[self._me], lambda: NOW
-        context = protocol_of(roster).seat(
+        context = (CeremonyContext if disk.log else _OlderRelease)(
             me=self._me,
             identity=identity,
             roster=roster,
@@ -275,11 +287,7 @@ class Custodians:
             clock=clock,
             config=SimpleNamespace(max_decision_age=1),
             witness=SimpleNamespace(decided_at=NOW, require_quiet=_passes),
-            reader=SimpleNamespace(
-                read=len(disk.log) * _LEAVES,
-                require_complete=_passes,
-                require_committing_ledger=protocol_of(roster).reader.require_committing_ledger,
-            ),
+            reader=SimpleNamespace(read=len(disk.log) * _LEAVES, require_complete=_passes),
             waiting=SimpleNamespace(ends=lambda _: {}),
         )
 

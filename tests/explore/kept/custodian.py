@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from keyquorum_core.changes import owner_value, owners
 from keyquorum_core.changes.rules import ledger_entry_of
 from keyquorum_core.changes.statement import LedgerStatement, Question
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.decide.records import DESTROYED
@@ -106,6 +107,8 @@ class Custodian:
             keystore=self.disk,
             clock=lambda: NOW + 9999,
             cluster_id=FIRST.digest,
+            own_signers={},
+            in_ledger=self._newest,
             **trust,
         )
         self.documents = ledger_documents.LedgerDocuments(_CONFIG, self.changes, self.bulletins, ())
@@ -113,6 +116,10 @@ class Custodian:
         self.revocations = CustodianRevocations(
             self.sources, self.bulletins, SimpleNamespace(end=lambda *_: None), self.disk, lambda: None
         )
+
+    def _newest(self, kind: str) -> str:
+        newest = self.changes.newest(Topic(kind))
+        return newest.digest if newest else ""
 
     def read(self, *contents: bytes) -> None:
         for content in contents:
@@ -140,9 +147,7 @@ class Custodian:
             changes=self.changes,
             witness=_QUIET,
             restore_state=_QUIET,
-            reader=SimpleNamespace(
-                read=self.sizes[-1][0], require_complete=lambda: None, require_committing_ledger=lambda: None
-            ),
+            reader=SimpleNamespace(read=self.sizes[-1][0], require_complete=lambda: None),
             roster_digest=FIRST.digest,
             clock=lambda: NOW,
             config=SimpleNamespace(max_decision_age=1),

@@ -60,9 +60,8 @@ class _KeyAgent(Custodian):
         self.disk.epoch = lambda *_: SimpleNamespace(state="retired")
         super().start()
         control = SimpleNamespace(has_held=lambda *_: True, earlier=lambda _: (), is_retired=lambda _: False)
-        unused = dict.fromkeys(("revocations", "cluster", "me", "identity"))
         members = SimpleNamespace(was_revoked=lambda *_, **__: False, had_left=lambda *_, **__: False)
-        notices = DataNotices(self.disk, control, **unused, members=members, clock=lambda: NOW)
+        notices = DataNotices(self.disk, control, None, members=members, clock=lambda: NOW)
         self.disk.ceremonies_of = self._erase
         context = SimpleNamespace(changes=self.changes, sources=self.sources, keystore=self.disk, now=lambda: NOW)
         context.needing = partial(needing, self.disk)
