@@ -10,11 +10,11 @@ from __future__ import annotations
 import functools
 import hashlib
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from unittest import mock
 
 from keyquorum_core.crypto.hpke import RecipientKey, seal
@@ -25,9 +25,10 @@ from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.decide.records import DESTROYED
 from keyquorum_custodian.keys.epochs import load_epoch
 from keyquorum_custodian.keystore.restore_state import RestoreState
+from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import CustodianNode
-
-__all__ = ["Answer", "Machine", "State", "repeatable"]
+from keyquorum_custodian.node.running import assemble
+from tests.explore.histories import Histories, History
 
 Answer = tuple[str, str, str]
 """A custodian, a ceremony and a step that it answered."""
@@ -45,15 +46,27 @@ _FACTS = {
 _QUERIES = [f"SELECT {what} ORDER BY 1" for what in _FACTS.values()]
 
 
-@dataclass(frozen=True, eq=False)
-class State:
-    """A custodian's state, without its secrets. States with the same facts behave alike, and are one object.
+class View(NamedTuple):
+    """The number of the installed roster, the history that a custodian has read, and the committed part of it.
 
-    ``roster`` is the number of the current roster. ``answered`` has every step that the custodian ever answered; the
-    coordinator has those answers. ``image`` is the keystore.
+    ``is_current`` says whether enough cosignatures count for the custodian to serve.
     """
 
     roster: int
+    read: History = ()
+    committed: History = ()
+    is_current: bool = False
+
+
+@dataclass(frozen=True, eq=False)
+class State:
+    """A custodian's state, without its secrets. States with the same view and facts behave alike, and are one object.
+
+    ``answered`` has every step that the custodian ever answered; the coordinator has those answers. ``image`` is the
+    keystore.
+    """
+
+    view: View
     facts: tuple[tuple[tuple[Any, ...], ...], ...]
     answered: frozenset[Answer]
     image: bytes = field(repr=False)
@@ -70,67 +83,89 @@ class State:
 class Machine:
     """One custodian in the search.
 
-    ``nodes`` has its node under each roster, in order, and ``opened`` has the nodes' initial states. ``restored`` is
-    the first roster under which it is a restored custodian, or 0 if it never is.
+    ``opened`` has its initial state under each roster. ``restored`` is the first roster under which it is a restored
+    custodian, or 0 if it never is.
     """
 
-    def __init__(self, nodes: Sequence[CustodianNode], restored: int = 0) -> None:
-        self.name = nodes[0].config.id
+    def __init__(self, name: str, histories: Histories, restored: int = 0) -> None:
+        self.name = name
         self.restored = restored
-        self._nodes = nodes
+        self._histories = histories
+        self._originals = [committee.nodes[name] for committee in histories.committees]
         self._states: dict[tuple[Any, ...], State] = {}
-        self._followed: dict[State, State] = {}
-        self._loaded: State | None = None
-        for node in nodes:
-            node.restoration._rng = bytes  # a restored custodian always asks the same question
-        self.opened = [self._saved(number) for number in range(len(nodes))]
+        self._running: dict[View, CustodianNode] = {}
+        self._loaded: dict[View, State] = {}
+        self.show = functools.cache(self._show)
+        self.opened = [self._saved(node, self._view(node, number, ())) for number, node in enumerate(self._originals)]
 
-    def _saved(self, roster: int) -> State:
-        db = self._nodes[roster].keystore._db
-        facts = tuple(tuple(db.execute(query).fetchall()) for query in _QUERIES)
-        known = self._states.get((roster, facts))
-        if known is None:
-            image = bytearray(db.serialize())
-            image[18:20] = b"\x01\x01"  # a database in memory has no write-ahead log
-            steps = facts[list(_FACTS).index("ceremony_steps")]
-            answered = frozenset((self.name, ceremony_id, step) for ceremony_id, step, _ in steps)
-            known = self._states[roster, facts] = State(roster, facts, answered, bytes(image))
-        return known
-
-    def _load(self, node: CustodianNode, image: bytes) -> None:
-        store = node.keystore
-        store._db = sqlite3.connect(":memory:", isolation_level=None)
-        store._db.deserialize(image)
-        node.restore_state.change(RestoreState(store).mark)
-        node.epochs._held.clear()
-        certificates = node.ceremonies._context.certificates
-        for row in store.epochs():
-            if row.state != DESTROYED and (row.key_id, row.epoch) not in node.restore_state.withheld:
-                node.epochs.add(load_epoch(store, row, self.name, certificates), int(node.clock()))
+    def close(self) -> None:
+        for node in self._running.values():
+            node.close()
 
     def act(self, state: State, call: Callable[[CustodianNode], Any]) -> tuple[State, Any]:
-        """The state after a call, and what it returned or the error it raised."""
-        node = self._nodes[state.roster]
-        if self._loaded is not state:
-            self._load(node, state.image)
+        """The state after a call that leaves the ledger alone, and what the call returned or the error it raised."""
+        node = self._resume(state)
         changes = node.keystore._db.total_changes
         try:
             answer = call(node)
         except KeyquorumError as error:
             answer = error
-        unchanged = node.keystore._db.total_changes == changes
-        self._loaded = state if unchanged else None
-        return state if unchanged else self._saved(state.roster), answer
+        if node.keystore._db.total_changes != changes:
+            del self._loaded[state.view]
+            state = self._saved(node, state.view)
+        return state, answer
 
-    def follow(self, state: State) -> State:
-        """The custodian restarts under the next roster."""
-        if state not in self._followed:
-            node = self._nodes[state.roster + 1]
-            self._load(node, state.image)
-            self._loaded = None
-            node.keystore.keep_roster(node.roster_digest, node.roster.version, node.roster.payload())
-            self._followed[state] = self._saved(state.roster + 1)
-        return self._followed[state]
+    def _show(self, state: State, roster: int, history: History, committed: bool) -> State:
+        """The custodian restarts under this roster, and reads the history. ``committed``: with all cosignatures."""
+        with closing(self._start(state, roster)) as node:
+            self._histories.show(node, roster, history, committed=committed)
+            return self._saved(node, self._view(node, roster, history))
+
+    def _view(self, node: CustodianNode, roster: int, history: History) -> View:
+        view = View(roster, history, self._histories.committed_part(node, history))
+        try:
+            node.reader.require_current(int(node.clock()))
+        except KeyquorumError:
+            return view
+        return view._replace(is_current=True)
+
+    def _saved(self, node: CustodianNode, view: View) -> State:
+        db = node.keystore._db
+        facts = tuple(tuple(db.execute(query).fetchall()) for query in _QUERIES)
+        known = self._states.get((view, facts))
+        if known is None:
+            image = bytearray(db.serialize())
+            image[18:20] = b"\x01\x01"  # a database in memory has no write-ahead log
+            steps = facts[list(_FACTS).index("ceremony_steps")]
+            answered = frozenset((self.name, ceremony_id, step) for ceremony_id, step, _ in steps)
+            known = self._states[view, facts] = State(view, facts, answered, bytes(image))
+        return known
+
+    def _start(self, state: State, roster: int) -> CustodianNode:
+        original = self._originals[roster]
+        db = sqlite3.connect(":memory:", isolation_level=None)
+        db.deserialize(state.image)
+        store = Keystore(original.keystore.path, self.name, db, original.keystore._kek)
+        node = assemble(original.config, store, original.clock)
+        node.restoration._rng = bytes  # a restored custodian always asks the same question
+        return node
+
+    def _resume(self, state: State) -> CustodianNode:
+        """A start is slow, so all states with the same view share a node. Only its keystore and epochs differ."""
+        view = state.view
+        if view not in self._running:
+            self._running[view] = self._start(state, view.roster)
+        node = self._running[view]
+        if self._loaded.get(view) is not state:
+            store = node.keystore
+            store._db.deserialize(state.image)
+            node.restore_state.change(RestoreState(store).mark)
+            node.epochs._held.clear()
+            for row in store.epochs():
+                if row.state != DESTROYED and (row.key_id, row.epoch) not in node.restore_state.withheld:
+                    node.epochs.add(load_epoch(store, row, self.name, node.certificates), int(node.clock()))
+            self._loaded[view] = state
+        return node
 
 
 @contextmanager

@@ -13,6 +13,7 @@ from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.ceremonies.steps import CeremonyParticipant
 from keyquorum_custodian.node import CustodianNode
+from tests.explore.histories import Entry
 from tests.explore.machine import Answer, Machine, State
 from tests.support.ceremonies import addressed
 
@@ -47,6 +48,8 @@ class Written:
     shared: dict[str, Any]
     commitments: dict[str, bytes]
     certificate: bytes
+    entry: Entry
+    """The certificate, as the coordinator can add it to the ledger."""
 
     @property
     def id(self) -> str:
@@ -89,6 +92,9 @@ class Written:
             if move.name == "cancel":
                 continue
             for name, machine in machines.items():
+                if move.name == "activate":
+                    view = states[name].view
+                    states[name] = machine.show(states[name], view.roster, (*view.read, self.entry), True)
                 states[name], answer = machine.act(states[name], move.to(name))
                 assert not isinstance(answer, KeyquorumError), answer
         return states
@@ -116,4 +122,4 @@ def write_making(
     commitments = all_say(lambda custodian, name: custodian.deliver(me, headers, addressed(shared.values(), name)))
     signed = all_say(lambda custodian, _: custodian.confirm(me, list(commitments.values())))
     certificate = merge(list(signed.values()), max_bytes=make.MAX_CERTIFICATE)
-    return Written(plan, envelope, keys, shared, commitments, certificate)
+    return Written(plan, envelope, keys, shared, commitments, certificate, Entry(f"epoch {plan.epoch}", (certificate,)))

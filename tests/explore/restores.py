@@ -1,8 +1,10 @@
 """Extends the search with honest custodians that lose their disks in turn and are restored from initial backups.
 
-A restored custodian has new keys, which the next roster names. To return, it needs the testimony of both other
-custodians. The honest one testifies what it knows at any moment, and the coordinator can delay that testimony. The
-corrupt one testifies that nothing has happened since the backups.
+A restored custodian has new keys, which the next roster names. To return, it needs recovery statements of both other
+custodians. The honest one states what it knows at any moment, and the coordinator can delay that statement. The
+corrupt one states that nothing has happened since the backups.
+
+To bound the search, a custodian here installs, reads and commits in one step.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.ceremonies.steps import CeremonyParticipant, Proposed
+from tests.explore.histories import Histories, History, newest_roster
 from tests.explore.machine import Machine, State
 from tests.explore.messages import Move, Written
 from tests.explore.search import Joint, Search
@@ -47,18 +50,22 @@ def after_losses(committee: Committee, names: Sequence[str]) -> list[Committee]:
     return rosters
 
 
-def serving(machines: Mapping[str, Machine], roster: int, made: Written | None = None) -> dict[str, State]:
+def serving(
+    histories: Histories, machines: Mapping[str, Machine], roster: int, made: Written | None = None
+) -> dict[str, State]:
     """Return all custodians' states under that roster, with the restored ones back in service.
 
     Nothing else has happened since the start, except the ceremony ``made`` under the first roster.
     """
     states = {name: machine.opened[0] for name, machine in machines.items()}
+    history = ()
     if made is not None:
-        states = made.done(machines, states)
+        states, history = made.done(machines, states), (made.entry,)
     for number in range(1, roster + 1):
+        history = *history, histories.next_roster(history)
         for name, machine in machines.items():
-            lost = machine.restored == number
-            states[name] = machine.opened[number] if lost else machine.follow(states[name])
+            state = machine.opened[number] if machine.restored == number else states[name]
+            states[name] = machine.show(state, number, history, True)
         for name, machine in machines.items():
             if machine.restored == number:
                 said = [
@@ -68,14 +75,16 @@ def serving(machines: Mapping[str, Machine], roster: int, made: Written | None =
                 ]
                 states[name], proof = _vouch(machine, states[name], said)
                 assert isinstance(proof, Proof), proof
+                states[name] = machine.show(states[name], number, history, True)
     return states
 
 
 def replacement(
-    committee: Committee, machines: Mapping[str, Machine], roster: int, name: str, made: Written, thief: Identity
+    histories: Histories, machines: Mapping[str, Machine], roster: int, name: str, made: Written, thief: Identity
 ) -> Iterator[Move]:
     """The operators have a restored custodian get the seeds of an epoch that was made since its backup. ``thief``: the
     identity that it had before."""
+    committee = histories.committees[roster]
     certificate = peek_certificate(made.certificate)
     changes = {
         "kind": CeremonyKind.REPLACE,
@@ -95,7 +104,7 @@ def replacement(
             custodian.approvals.decide(me, plan.digest, approve=True)
             return custodian.propose(envelope, made.certificate)
 
-    states = serving(machines, roster, made)
+    states = serving(histories, machines, roster, made)
     request, gifts = b"", []
     give = Move("give", lambda custodian, _: custodian.give(me, request), frozenset({(name, me, "propose")}))
     for each in (name, *(other for other in machines if other != name)):
@@ -107,12 +116,12 @@ def replacement(
             gifts.append((statement, SealedPart(each, name, sealed)))
     asked = RebuildRequest(plan.digest, name, RecipientKey.generate().public, int(committee.clock()))
     stolen = sign(thief, REBUILD_REQUEST_TYPE, asked.to_payload())
-    previous_owners = frozenset((other, me, "give") for other in machines if other != name)
+    given = frozenset((other, me, "give") for other in machines if other != name)
     yield Move("propose", propose, made.answered("confirm"))
     yield Move("cancel", lambda custodian, _: custodian.cancel(me))
     yield give
     yield Move("give to the thief", lambda custodian, _: custodian.give(me, stolen), never=True)
-    yield Move("restore", lambda custodian, _: custodian.restore(me, made.certificate, gifts), previous_owners)
+    yield Move("restore", lambda custodian, _: custodian.restore(me, made.certificate, gifts), given)
 
 
 def _recovery_statement(machine: Machine, state: State, subject: str) -> bytes:
@@ -131,43 +140,50 @@ class SearchWithRestores(Search):
 
     def __init__(
         self,
+        histories: Histories,
         honest: Sequence[Machine],
         moves: Mapping[str, Sequence[Move]],
         written: Sequence[Written],
         corrupt: Machine,
     ) -> None:
-        super().__init__(honest, moves, written)
+        super().__init__(histories, honest, moves, written)
         self._corrupt = corrupt
-        self._words: dict[tuple[State, str], bytes] = {}
+        self._statements: dict[tuple[State, str], bytes] = {}
         self._returned: dict[tuple[State, bytes], State] = {}
 
-    def _newest(self, joint: Joint) -> int:
-        return max(state.roster for state in joint.states)
+    def _showings(self, joint: Joint, machine: Machine, state: State) -> Iterator[tuple[str, int, History, bool]]:
+        roster, read, _, is_current = state.view
+        for entry in joint.history[len(read) : len(read) + 1] or self._complete_certificates(joint):
+            yield f"commits {entry.name}", entry.roster or roster, (*read, entry), True
+        if not is_current and not state.waits:
+            yield "gets all cosignatures", roster, read, True
 
     def _events(self, joint: Joint) -> Iterator[tuple[str, Joint]]:
         yield from super()._events(joint)
-        newest = self._newest(joint)
+        newest = newest_roster(joint.history)
         for place, (machine, state) in enumerate(zip(self._honest, joint.states, strict=True)):
             if machine.restored == newest + 1:
                 lost = joint._replace(kept=joint.kept | state.answered)
-                yield f"{machine.name} loses its disk and is restored", lost.put(place, machine.opened[newest + 1])
+                history = *joint.history, self._histories.next_roster(joint.history)
+                restored = machine.show(machine.opened[newest + 1], newest + 1, history, True)
+                yield f"{machine.name} loses its disk and is restored", lost.put(place, restored)
             if state.waits:
                 for other, theirs in zip(self._honest, joint.states, strict=True):
                     if other is not machine:
-                        word = self._recovery_statement(other, theirs, machine.name)
-                        yield f"{other.name} testifies to {machine.name}", joint._replace(word=word)
-                after = self._return(machine, state, joint.word)
+                        statement = self._recovery_statement(other, theirs, machine.name)
+                        yield f"{other.name} testifies to {machine.name}", joint._replace(statement=statement)
+                after = self._return(machine, state, joint.statement)
                 if after is not state:
-                    yield f"{machine.name} returns", joint.put(place, after)._replace(word=b"")
+                    yield f"{machine.name} returns", joint.put(place, after)._replace(statement=b"")
 
     def _recovery_statement(self, machine: Machine, state: State, subject: str) -> bytes:
-        if (state, subject) not in self._words:
-            self._words[state, subject] = _recovery_statement(machine, state, subject)
-        return self._words[state, subject]
+        if (state, subject) not in self._statements:
+            self._statements[state, subject] = _recovery_statement(machine, state, subject)
+        return self._statements[state, subject]
 
-    def _return(self, machine: Machine, state: State, word: bytes) -> State:
-        """Try to return a restored custodian to service with this testimony, if any, and the corrupt custodian's."""
-        if (state, word) not in self._returned:
-            lie = self._recovery_statement(self._corrupt, self._corrupt.opened[state.roster], machine.name)
-            self._returned[state, word], _ = _vouch(machine, state, [each for each in (word, lie) if each])
-        return self._returned[state, word]
+    def _return(self, machine: Machine, state: State, statement: bytes) -> State:
+        """Try to return a restored custodian to service with this statement, if any, and the corrupt custodian's."""
+        if (state, statement) not in self._returned:
+            lie = self._recovery_statement(self._corrupt, self._corrupt.opened[state.view.roster], machine.name)
+            self._returned[state, statement], _ = _vouch(machine, state, [each for each in (statement, lie) if each])
+        return self._returned[state, statement]

@@ -2,8 +2,9 @@
 
 "2 of 3": two custodians are honest and run the real code (:mod:`machine`). The third is corrupt: it takes part in
 everything, forgets what it signed, and hands its answers to the coordinator. The coordinator can deliver, repeat, drop
-and mix what it was ever given, and cancel. All joint states of the honest custodians are visited; in each, the promises
-are checked.
+and mix what it was ever given, and cancel. It enters complete certificates and the next roster into the ledger in any
+order, and chooses when each custodian reads them and learns that they are committed. All joint states of the honest
+custodians are visited; in each, the promises are checked.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from keyquorum_core.errors import KeyquorumError
+from tests.explore.histories import Entry, Histories, History, newest_roster
 from tests.explore.machine import Answer, Machine, State
 from tests.explore.messages import Move, Written
 
@@ -26,16 +28,18 @@ class Violation(AssertionError):
 class Joint(NamedTuple):
     """The honest custodians' states, and what else the coordinator has.
 
-    ``kept`` has answers from custodians that have since lost their disk. ``word`` is a testimony.
+    ``kept`` has answers from custodians that have since lost their disk. ``statement`` is a recovery statement.
     """
 
     states: tuple[State, ...]
+    history: History = ()
     kept: frozenset[Answer] = frozenset()
-    word: bytes = b""
+    statement: bytes = b""
 
     def put(self, place: int, state: State) -> Joint:
-        """Return a copy in which one custodian has another state."""
-        return self._replace(states=(*self.states[:place], state, *self.states[place + 1 :]))
+        """Return a copy in which one custodian has another state. An entry exists once a custodian has read it."""
+        states = *self.states[:place], state, *self.states[place + 1 :]
+        return Joint(states, max(self.history, state.view.read, key=len), self.kept, self.statement)
 
     @property
     def answered(self) -> frozenset[Answer]:
@@ -47,8 +51,13 @@ class Search:
     """A search in which ``honest`` run the real code. ``moves`` has all messages that can be sent, by ceremony."""
 
     def __init__(
-        self, honest: Sequence[Machine], moves: Mapping[str, Sequence[Move]], written: Sequence[Written]
+        self,
+        histories: Histories,
+        honest: Sequence[Machine],
+        moves: Mapping[str, Sequence[Move]],
+        written: Sequence[Written],
     ) -> None:
+        self._histories = histories
         self._honest = honest
         names = {machine.name for machine in honest}
         self._moves = [
@@ -60,7 +69,7 @@ class Search:
             (each, frozenset(answer for answer in each.answered("confirm") if answer[0] in names)) for each in written
         ]
         self._known: dict[tuple[State, int], State] = {}
-        self.calls = 0
+        self._accepted: set[str] = set()
 
     def run(self, limit: int = 1_000_000) -> int:
         """Visit every joint state; returns how many there are. Raises :class:`Violation`."""
@@ -78,32 +87,53 @@ class Search:
                     waiting.append(following)
             if len(came) > limit:
                 raise AssertionError(f"more than {limit} states")
+        unused = [label for label, move, _ in self._moves if not move.never and label not in self._accepted]
+        assert not unused, "the search reaches no state in which these messages are accepted"
         return len(came)
 
     def _events(self, joint: Joint) -> Iterator[tuple[str, Joint]]:
         """Everything that can happen next, and what it leads to."""
-        answered, newest = joint.answered, self._newest(joint)
+        answered = joint.answered
         ready = [number for number, (_, _, needs) in enumerate(self._moves) if needs <= answered]
         for place, (machine, state) in enumerate(zip(self._honest, joint.states, strict=True)):
             for number in ready:
                 after = self._after(machine, state, number)
                 if after is not state:
                     yield f"{machine.name}: {self._moves[number][0]}", joint.put(place, after)
-            if state.roster < newest and state.roster + 1 != machine.restored:
-                yield f"{machine.name}: follows the next roster", joint.put(place, machine.follow(state))
+            for what, roster, history, committed in self._showings(joint, machine, state):
+                yield f"{machine.name} {what}", joint.put(place, machine.show(state, roster, history, committed))
 
-    def _newest(self, joint: Joint) -> int:
-        """The last roster that the operators have signed."""
-        return len(self._honest[0].opened) - 1
+    def _showings(self, joint: Joint, machine: Machine, state: State) -> Iterator[tuple[str, int, History, bool]]:
+        """What can change a custodian's view: each event with the arguments of :meth:`Machine.show`."""
+        roster, read, committed, is_current = state.view
+        for entry in joint.history[len(read) : len(read) + 1] or self._new_entries(joint):
+            yield f"reads {entry.name}", roster, (*read, entry), False
+        if committed != read or not is_current:
+            yield "gets all cosignatures", roster, read, True
+        if roster + 1 < len(machine.opened):
+            yield "installs the next roster", roster + 1, read, False
+
+    def _new_entries(self, joint: Joint) -> Iterator[Entry]:
+        """What the coordinator can add to the ledger."""
+        yield from self._complete_certificates(joint)
+        if newest_roster(joint.history) + 1 < len(self._histories.committees):
+            yield self._histories.next_roster(joint.history)
+
+    def _complete_certificates(self, joint: Joint) -> Iterator[Entry]:
+        answered = joint.answered
+        for written, signed in self._certificates:
+            if signed <= answered and written.entry not in joint.history:
+                yield written.entry
 
     def _after(self, machine: Machine, state: State, number: int) -> State:
         known = self._known.get((state, number))
         if known is None:
-            self.calls += 1
             label, move, _ = self._moves[number]
             known, answer = machine.act(state, move.to(machine.name))
-            if move.never and not isinstance(answer, KeyquorumError):
-                raise Violation(f"{machine.name} accepted what it must refuse: {label}")
+            if not isinstance(answer, KeyquorumError):
+                if move.never:
+                    raise Violation(f"{machine.name} accepted what it must refuse: {label}")
+                self._accepted.add(label)
             self._known[state, number] = known
         return known
 
@@ -121,10 +151,12 @@ class Search:
             if len(made_by) > 1:
                 return f"epoch {number} was made {len(made_by)} times"
         for written, signed in self._certificates:
-            if signed <= answered:
-                for machine, state in zip(self._honest, joint.states, strict=True):
-                    if state.answered & signed and not any(row[0] == written.id for row in state.rows("seeds")):
-                        return f"{machine.name} lost its seeds of epoch {written.plan.epoch}"
+            for machine, state in zip(self._honest, joint.states, strict=True):
+                has_seeds = any(row[0] == written.id for row in state.rows("seeds"))
+                if signed <= answered and state.answered & signed and not has_seeds:
+                    return f"{machine.name} lost its seeds of epoch {written.plan.epoch}"
+                if written.entry not in state.view.committed and any(r[1] == written.id for r in state.rows("epochs")):
+                    return f"{machine.name} uses epoch {written.plan.epoch} before it is committed"
         return ""
 
     @staticmethod

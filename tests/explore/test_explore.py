@@ -3,14 +3,14 @@
 When the rules that prevent the known attacks are removed, the search must find those attacks. ``make explore`` runs the
 longer searches.
 
-The messages are those of a cluster without a minimum cluster version, in which the coordinator activates each epoch.
-``test_epochs.py`` searches the orders in which the ledger commits certificates and erasures.
+``test_epochs.py`` has longer stories of certificates and erasures, without the messages of their ceremonies.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import shutil
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
@@ -22,17 +22,20 @@ from keyquorum_core.ceremony.states import CeremonyState as Stage
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import sign
 from keyquorum_custodian.backup import rejoin
+from keyquorum_custodian.ceremonies.context import CeremonyContext
 from keyquorum_custodian.ceremonies.rebuild import RebuildParticipant
 from keyquorum_custodian.ceremonies.steps import Steps
 from keyquorum_custodian.decide.ceremonies import making as make_checks
 from keyquorum_custodian.keystore.records import SeedRecords, plain
+from tests.explore.histories import Histories
 from tests.explore.machine import Machine, repeatable
 from tests.explore.messages import Move, write_making
 from tests.explore.restores import SearchWithRestores, after_losses, replacement, serving
 from tests.explore.search import Search, Violation
+from tests.support.bed.clock import Clock
+from tests.support.bed.committee import found_committee
 from tests.support.ceremonies import Make, Rebuild
 from tests.support.custodian import new_roster
-from tests.support.legacy.committees import open_older_committee
 
 pytestmark = pytest.mark.slow
 
@@ -42,9 +45,24 @@ CORRUPT = "is-1"
 
 @pytest.fixture
 def committee(tmp_path):
-    with repeatable(), open_older_committee(tmp_path / "first", 3, HOURLY) as (committee, clock):
+    """Its key is due for a rotation."""
+    with repeatable(), closing(found_committee(tmp_path / "first", clock=(clock := Clock()))) as committee:
+        committee.generate(policy=HOURLY)
         clock.now += 3600
+        committee.commit()
         yield committee
+
+
+@contextmanager
+def machines_of(committees, restored=()):
+    """Yields the histories, and all custodians by name. The ``restored`` ones lose their disks in this order."""
+    histories = Histories(committees)
+    with ExitStack() as stack:
+        for committee in committees:
+            stack.callback(committee.close)
+        losses = {name: roster for roster, name in enumerate(restored, 1)}
+        machines = (Machine(name, histories, losses.get(name, 0)) for name in committees[0].ids)
+        yield histories, {machine.name: stack.enter_context(closing(machine)) for machine in machines}
 
 
 def following(committee):
@@ -85,17 +103,18 @@ def repair_moves(committee, stranger=None):
 
 
 def search(committee, numbers, *, repair=False, roster=False):
-    rosters = [committee, following(committee)] if roster else [committee]
-    machines = {name: Machine([each.nodes[name] for each in rosters]) for name in committee.ids}
-    written = rotations(committee, machines, numbers)
-    moves = {
-        f"rotation {place}": list(each.moves(other for other in written if other is not each))
-        for place, each in enumerate(written, 1)
-    }
-    if repair:
-        stranger = rosters[1].nodes[CORRUPT].keystore.identity() if roster else None
-        moves["repair"] = list(repair_moves(committee, stranger))
-    return Search([machine for name, machine in machines.items() if name != CORRUPT], moves, written)
+    """Returns the number of states."""
+    committees = [committee, following(committee)] if roster else [committee]
+    with machines_of(committees) as (histories, machines):
+        written = rotations(committee, machines, numbers)
+        moves = {
+            f"rotation {place}": list(rotation.moves(other for other in written if other is not rotation))
+            for place, rotation in enumerate(written, 1)
+        }
+        if repair:
+            moves["repair"] = list(repair_moves(committee, committees[1].nodes[CORRUPT].identity if roster else None))
+        honest = [machine for name, machine in machines.items() if name != CORRUPT]
+        return Search(histories, honest, moves, written).run()
 
 
 @pytest.mark.sampled(3)
@@ -103,7 +122,7 @@ def search(committee, numbers, *, repair=False, roster=False):
     ("numbers", "options", "least"),
     [
         ((2, 2), {"repair": True}, 10_000),
-        ((2,), {"repair": True, "roster": True}, 1000),
+        ((2,), {"repair": True, "roster": True}, 10_000),
         pytest.param((2, 3), {"repair": True}, 25_000, marks=pytest.mark.release_check),
         pytest.param((2, 3), {"repair": True, "roster": True}, 50_000, marks=pytest.mark.release_check),
     ],
@@ -111,26 +130,23 @@ def search(committee, numbers, *, repair=False, roster=False):
 )
 @pytest.mark.timeout(3600)
 def test_no_order_of_messages_breaks_a_promise(committee, numbers, options, least):
-    assert search(committee, numbers, **options).run() > least
+    assert search(committee, numbers, **options) > least
 
 
 def search_with_restores(committee, made_after):
     """Both honest custodians are lost, one after the other, and return from backups. ``made_after``: the numbers of
     losses after which the coordinator can have epoch 2 made. The first to return can also get its seeds again."""
     lost = [name for name in committee.ids if name != CORRUPT]
-    rosters = after_losses(committee, lost)
-    machines = {
-        name: Machine([each.nodes[name] for each in rosters], restored=lost.index(name) + 1 if name in lost else 0)
-        for name in committee.ids
-    }
-    written = []
-    for losses in made_after:
-        make = Make.rotate(rosters[losses], "key-1", ordered_by=OrderedBy.POLICY, epoch=2)
-        written.append(write_making(machines, serving(machines, losses), make.plan, make.envelope))
-    thief = committee.nodes[lost[0]].keystore.identity()
-    moves = {f"rotation {place}": list(each.moves()) for place, each in enumerate(written, 1)}
-    moves["replacement"] = list(replacement(rosters[1], machines, 1, lost[0], written[0], thief))
-    return SearchWithRestores([machines[name] for name in lost], moves, written, machines[CORRUPT])
+    committees = after_losses(committee, lost)
+    with machines_of(committees, lost) as (histories, machines):
+        written = []
+        for losses in made_after:
+            make = Make.rotate(committees[losses], "key-1", ordered_by=OrderedBy.POLICY, epoch=2)
+            written.append(write_making(machines, serving(histories, machines, losses), make.plan, make.envelope))
+        thief = committee.nodes[lost[0]].identity
+        moves = {f"rotation {place}": list(rotation.moves()) for place, rotation in enumerate(written, 1)}
+        moves["replacement"] = list(replacement(histories, machines, 1, lost[0], written[0], thief))
+        return SearchWithRestores(histories, [machines[name] for name in lost], moves, written, machines[CORRUPT]).run()
 
 
 @pytest.mark.parametrize(
@@ -139,7 +155,7 @@ def search_with_restores(committee, made_after):
     ids=["twice", "three times"],
 )
 def test_no_order_of_losses_and_returns_breaks_a_promise(committee, made_after, least):
-    assert search_with_restores(committee, made_after).run() > least
+    assert search_with_restores(committee, made_after) > least
 
 
 def test_without_signed_numbers_it_finds_an_epoch_made_twice(committee, monkeypatch):
@@ -147,7 +163,13 @@ def test_without_signed_numbers_it_finds_an_epoch_made_twice(committee, monkeypa
     monkeypatch.setattr(make_checks, "_check_number", lambda context, plan, newest: None)
     monkeypatch.setattr(SeedRecords, "sign_epoch", SeedRecords.take_epoch)
     with pytest.raises(Violation, match="epoch 2 was made 2 times"):
-        search(committee, (2, 2)).run()
+        search(committee, (2, 2))
+
+
+def test_without_waiting_for_the_ledger_it_finds_an_epoch_that_is_not_committed(committee, monkeypatch):
+    monkeypatch.setattr(CeremonyContext, "require_committed", lambda *_: None)
+    with pytest.raises(Violation, match="uses epoch 2 before it is committed"):
+        search(committee, (2,))
 
 
 def test_without_checks_of_repeated_messages_it_finds_seeds_given_to_a_stranger(committee, monkeypatch):
@@ -171,7 +193,7 @@ def test_without_checks_of_repeated_messages_it_finds_seeds_given_to_a_stranger(
     monkeypatch.setattr(RebuildParticipant, "give", give)
     monkeypatch.setattr(Steps, "_check_step", check_first_time_only)
     with pytest.raises(Violation, match="give to a stranger"):
-        search(committee, (), repair=True, roster=True).run()
+        search(committee, (), repair=True, roster=True)
 
 
 def test_without_what_others_saw_it_finds_an_epoch_made_twice(committee, monkeypatch):
@@ -179,4 +201,4 @@ def test_without_what_others_saw_it_finds_an_epoch_made_twice(committee, monkeyp
     forgetful = lambda *said, **known: dataclasses.replace(judge(*said, **known), signed={})  # noqa: E731
     monkeypatch.setattr(rejoin, "judge", forgetful)
     with pytest.raises(Violation, match="epoch 2 was made 2 times"):
-        search_with_restores(committee, (0, 2)).run()
+        search_with_restores(committee, (0, 2))
